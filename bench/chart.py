@@ -9,7 +9,7 @@ from matplotlib import rc_context
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
-from bench.report import SECURE, SINGLE, Results
+from bench.report import FAULT_LABELS, SECURE, SINGLE, Results
 
 NATIVE, PURE, ETCD = "#1f6fb5", "#d9700a", "#9aa0a6"
 STYLE = {
@@ -28,8 +28,8 @@ STYLE = {
 def draw(results: Results, file: Path) -> None:
     """Write the chart, in the format that the file's suffix names."""
     with rc_context(STYLE):
-        figure = Figure(figsize=(9, 7.8), layout="constrained")
-        top, bottom = figure.subfigures(2, height_ratios=(3, 1))
+        figure = Figure(figsize=(9, 10.5), layout="constrained")
+        top, bottom = figure.subfigures(2, height_ratios=(7, 3))
         top.suptitle(
             f"v3 throughput relative to etcd {results.etcd}, on two shared cores "
             "(higher is better)",
@@ -45,7 +45,7 @@ def draw(results: Results, file: Path) -> None:
             frameon=False,
         )
         bottom.suptitle(
-            "Pause in writes when the leader of three members fails (lower is better)",
+            "Pause in writes when one of three members fails (lower is better)",
             weight="bold",
         )
         _draw_failover(bottom.subplots(), results)
@@ -75,13 +75,8 @@ def _draw_throughput(axes: Axes, results: Results, setup: str) -> None:
 
 
 def _draw_failover(axes: Axes, results: Results) -> None:
-    faults = {
-        "crash": "Process crashes",
-        "restart": "Graceful restart",
-        "silence": "Machine goes silent",
-    }
-    for row, fault in enumerate(faults):
-        kvd, etcd = results.failovers[f"3 members, {fault}"]
+    for row, case in enumerate(FAULT_LABELS):
+        kvd, etcd = results.failovers[case]
         for server, (pause, _, failed, *_), offset, color in (
             ("kvd, native build", kvd, -0.21, NATIVE),
             ("etcd", etcd, 0.21, ETCD),
@@ -89,7 +84,7 @@ def _draw_failover(axes: Axes, results: Results) -> None:
             bar = axes.barh(row + offset, float(pause), height=0.38, color=color)
             label = f"{server}: {int(pause):,} ms, failed requests: {failed}"
             axes.bar_label(bar, [label], padding=4)
-    axes.set_yticks(range(len(faults)), faults.values())
+    axes.set_yticks(range(len(FAULT_LABELS)), FAULT_LABELS.values())
     axes.invert_yaxis()
     axes.margins(x=0.6)
     axes.xaxis.set_visible(False)

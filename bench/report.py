@@ -1,4 +1,4 @@
-"""Turns the results in ``bench/published`` into the performance page's tables."""
+"""Turns the results in ``bench/published`` into tables for the documentation."""
 
 from __future__ import annotations
 
@@ -13,10 +13,21 @@ import attrs
 ROOT = Path(__file__).parent.parent
 PUBLISHED = ROOT / "bench" / "published"
 PAGE = ROOT / "docs" / "reference" / "performance.rst"
+README = ROOT / "README.rst"
 CHART = PAGE.with_suffix(".svg")
 SECURE = "Three members, mutual TLS and RBAC"
 SINGLE = "One member, no TLS"
 V2 = "The v2 API"
+BRIEF_FAILOVER = "Longest pause in an application's writes, with three members"
+# The failover cases in the README and the chart, with their labels.
+FAULT_LABELS = {
+    "3 members, crash": "The leader crashes",
+    "3 members, restart": "The leader restarts",
+    "3 members, frozen disk": "The leader's disk freezes",
+    "3 members, silence": "The leader goes silent",
+    "3 members, partition": "The leader is cut off",
+    "3 members, silence at own member": "The client's member goes silent",
+}
 _TABLE = re.compile(r"^\.\. table:: (.+)\n\n(?: .*\n)+", re.MULTILINE)
 
 Rows = list[list[str]]
@@ -77,8 +88,9 @@ class Results:
         return cls(etcd, etcd_v2, native, pure, failovers, sizes)
 
     def tables(self) -> dict[str, Rows]:
-        """Return the page's tables by caption. The first row has the headings."""
+        """Return all tables by caption. The first row has the headings."""
         return {
+            BRIEF_FAILOVER: self._brief_failover(),
             SECURE: self._throughput(SECURE),
             SINGLE: self._throughput(SINGLE),
             V2: self._throughput(V2),
@@ -114,6 +126,13 @@ class Results:
             for pause, spread, failed, most, *_ in servers:
                 rows[-1].append(f"{pause} ms ({spread.replace('..', 'to')})")
                 rows[-1].append(f"{failed} (at most {most})")
+        return rows
+
+    def _brief_failover(self) -> Rows:
+        rows = [["Fault", "kvd", f"etcd {self.etcd}"]]
+        for case, label in FAULT_LABELS.items():
+            pauses = (f"{int(pause):,} ms" for pause, *_ in self.failovers[case])
+            rows.append([label, *pauses])
         return rows
 
     def _sizing(self) -> Rows:

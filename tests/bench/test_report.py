@@ -7,19 +7,30 @@ import shutil
 
 import pytest
 
-from bench.report import CHART, PAGE, PUBLISHED, ROOT, SINGLE, V2, Results, fill_tables
+from bench.report import (
+    CHART,
+    PAGE,
+    PUBLISHED,
+    README,
+    ROOT,
+    SINGLE,
+    V2,
+    Results,
+    fill_tables,
+)
 
 OUTDATED = "run python -m bench publish"
 
 
-def test_performance_page_shows_the_published_results():
-    page, results = PAGE.read_text(encoding="utf-8"), Results.read()
+def test_performance_page_and_readme_show_the_published_results():
+    page = "".join(file.read_text(encoding="utf-8") for file in (PAGE, README))
+    results = Results.read()
     assert page.count(".. table::") == len(results.tables())
     assert fill_tables(page, results) == page, OUTDATED
 
 
 def test_readme_chart_was_drawn_from_the_published_results():
-    readme = (ROOT / "README.rst").read_text(encoding="utf-8")
+    readme = README.read_text(encoding="utf-8")
     assert f".. image:: {CHART.relative_to(ROOT)}" in readme
     chart = html.unescape(CHART.read_text(encoding="utf-8"))
     assert Results.read().describe_chart() in chart, OUTDATED
