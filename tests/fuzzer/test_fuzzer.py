@@ -61,7 +61,8 @@ def save_steps(path: Path, steps: list[dict]) -> Path:
 
 def test_fuzzer_detects_each_deliberately_injected_bug(tmp_path):
     """``make fuzz-planted`` checks that the search finds such cases by itself."""
-    ranges = [["failure", 100, [["request_range", 1, [["key", 1, text("a")]]]]]]
+    read = [["request_range", 1, [["key", 1, text("a")]]]]
+    ranges = [["success", 128, read], ["failure", 128, read]]
     prepared = calls("KV/Txn", ranges, 1400, until="body")
     complete = {"do": "continue", "every": 1, "reverse": False, "until": "end"}
     padded = [["create_request", 1, [["key", 1, text("a")]]], [99, 1, text("", 10**6)]]
