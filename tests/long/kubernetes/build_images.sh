@@ -43,9 +43,12 @@ build() {
         --tag "$1" --file "$2/deploy/Dockerfile" "$2" > "$out/build.log" 2>&1
     save "$1"
 }
-# The upgrade test starts from the image and the chart of 2.0.0.
-if [ ! -e "$out/kvd-2.0.0.tar" ]; then
-    git archive --prefix=2.0.0/ d24a7a5ffcfb26a85e8fdb6720d8c2a0d1bcbd99 | tar -x -C "$out"
-    IMAGE_NATIVE=no build kvd-2.0.0 "$out/2.0.0"
-fi
+# The upgrade test starts from the images and the charts of earlier releases.
+build_release() {
+    [ ! -e "$out/kvd-$1.tar" ] || return 0
+    git archive --prefix="$1/" "$2" | tar -x -C "$out"
+    IMAGE_NATIVE=no build "kvd-$1" "$out/$1"
+}
+build_release 2.0.0 d24a7a5ffcfb26a85e8fdb6720d8c2a0d1bcbd99
+build_release 26.12.0 aaa94ebdd8514913f8372cf983b1ccdb36b5e0bd
 build kvd .

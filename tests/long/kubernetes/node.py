@@ -80,8 +80,8 @@ class Node:
         config = _write("/run/containerd.toml", _CONTAINERD)
         spawn("containerd", ["containerd", "--config", config])
         wait_for(_SOCKET.exists, "containerd")
-        for image in ("pause", "kvd", "kvd-2.0.0"):
-            ctr("images", "import", ROOT / f"build/kubernetes/{image}.tar")
+        for image in (ROOT / "build/kubernetes").glob("*.tar"):
+            ctr("images", "import", image)
         config = _write("/run/kubelet.json", json.dumps(_KUBELET))
         login = f"--kubeconfig={KUBECONFIG}"
         spawn(

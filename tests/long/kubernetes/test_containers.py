@@ -419,15 +419,16 @@ def test_cluster_is_never_open_or_silently_empty(release, deploy, tmp_path):
         release.settle(3)
 
 
-def test_release_of_the_2_0_0_chart_upgrades_under_load(release):
+@pytest.mark.parametrize("version", ["2.0.0", "26.12.0"])
+def test_release_of_an_earlier_chart_upgrades_under_load(release, version):
     release.password = PASSWORD
-    chart = ROOT / "build/kubernetes/2.0.0/deploy/helm/kvd"
+    chart = ROOT / f"build/kubernetes/{version}/deploy/helm/kvd"
     release.install(
-        f"auth.rootPasswordSecret=root,image.repository={IMAGE}-2.0.0", chart
+        f"auth.rootPasswordSecret=root,image.repository={IMAGE}-{version}", chart
     )
     release.settle(3)
     with Intruder(release):
-        with Writer(release) as writer, writer.step("upgrade from 2.0.0"):
+        with Writer(release) as writer, writer.step(f"upgrade from {version}"):
             release.upgrade(f"image.repository={IMAGE}")
             release.settle(3)
         state = release.api.get(f"{release.path}/configmaps/kvd-state")["data"]
