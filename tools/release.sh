@@ -9,6 +9,10 @@
 # for the same dependency versions. These come from constraints.txt, or from VERSIONS if
 # it is given, and are recorded in versions.txt.
 set -euo pipefail
+if [ "$(id -u)" != 0 ] || ! command -v debootstrap > /dev/null; then
+	echo "make release builds in clean Debian systems: install debootstrap, and run it as root" >&2
+	exit 1
+fi
 version=$("$1" setup.py --version) versions=${2:-}
 name=txkvd-$version
 made=$PWD/dist/$version
