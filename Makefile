@@ -72,13 +72,13 @@ run: $(SERVER) ## start a single member with default options on http://127.0.0.1
 compiled: $(if $(CURRENT),,native) ## compile the hot paths to native code, which make run then uses
 
 # CI builds without optimization, which halves the compile time.
-OPTIMIZE := $(if $(CI),0,2)
+KVD_OPTIMIZE ?= $(if $(CI),0,2)
 native: $(TESTS)
 	@rm -rf $(NATIVE)
 	@mkdir -p $(NATIVE)
 	@touch $(NATIVE)/begun
 	@echo "compiling; this takes a few minutes ..."
-	@KVD_COMPILE=1 KVD_OPTIMIZE=$(OPTIMIZE) $(BIN)/python -m pip wheel -q --no-build-isolation --no-deps \
+	@KVD_COMPILE=1 KVD_OPTIMIZE=$(KVD_OPTIMIZE) $(BIN)/python -m pip wheel -q --no-build-isolation --no-deps \
 		-w $(NATIVE)/wheel . > $(VENV)/compiled.log 2>&1 || { \
 		grep -m 5 error $(VENV)/compiled.log; \
 		echo "compilation failed (it needs gcc and python3-dev); see $(VENV)/compiled.log"; exit 1; }
@@ -330,10 +330,11 @@ RELEASE_CHECKS = test-all 'on-native ON_NATIVE=tests/integration' upgrade s3 bad
 	'soak MINUTES=30' 'fuzz MINUTES=30' \
 	'seeds SEEDS=5000 SEED=$(NEW_SEED)' kubernetes release fresh
 # Run as root, with the tools that CONTRIBUTING.rst lists. The results are kept for each
-# version, so a second run continues with the checks that have not passed.
+# version, so a second run continues with the checks that have not passed. As in CI, a
+# skipped test fails, but the native build is optimized.
 release-checks: $(TESTS) ## run all checks of a release, or resume them; AGAIN="soak fuzz" repeats some
-	@$(BIN)/python tools/checks.py build/release-checks/$(VERSION) --resume \
-		--again='$(AGAIN)' $(RELEASE_CHECKS)
+	@CI=true KVD_OPTIMIZE=2 $(BIN)/python tools/checks.py build/release-checks/$(VERSION) \
+		--resume --again='$(AGAIN)' $(RELEASE_CHECKS)
 	@echo "all checks passed; finish the release with make fixtures"
 
 fixtures: $(TESTS) ## record this release's data directory, backups and archive for the tests

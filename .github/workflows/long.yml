@@ -52,7 +52,7 @@ jobs:
           micromamba-root-path: /opt/conda
           environment-name: tools
           create-args: -c conda-forge ${{ matrix.conda }}
-      - run: PATH="$PATH:/opt/conda/envs/tools/bin" make ${{ matrix.target }} OPTIMIZE=2
+      - run: PATH="$PATH:/opt/conda/envs/tools/bin" make ${{ matrix.target }} KVD_OPTIMIZE=2
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
@@ -87,5 +87,4 @@ jobs:
           create-args: >-
             -c conda-forge kubernetes-helm seaweedfs
             kubernetes-client=1.34 kubernetes-node=1.34 kubernetes-server=1.34
-      # sudo unsets CI, so make fresh may skip what applies to only one Debian release.
-      - run: sudo env PATH="$MAMBA_ROOT_PREFIX/envs/tools/bin:$PATH" make ${{ matrix.target }}
+      - run: sudo env CI=true PATH="$MAMBA_ROOT_PREFIX/envs/tools/bin:$PATH" make ${{ matrix.target }}

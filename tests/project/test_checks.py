@@ -1,9 +1,13 @@
 """Tests for the runner of ``make test`` and ``make release-checks``."""
 
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support.pages import ROOT
 from tools import checks
 
 MAKEFILE = """
@@ -68,3 +72,19 @@ def test_repeating_an_unknown_check_names_the_known_ones(run, capsys):
     with pytest.raises(SystemExit):
         run("good", "--again=god")
     assert "cannot repeat god; choose from good" in capsys.readouterr().err
+
+
+def test_release_checks_forbid_skips_but_optimize_the_native_build(tmp_path):
+    """Otherwise a check whose tools are missing would be recorded as passed."""
+    extra = tmp_path / "extra.mk"
+    extra.write_text("probe:\n\t@echo CI=$$CI level=$(KVD_OPTIMIZE)\n")
+    variables = [
+        "TESTS=",
+        f"BIN={Path(sys.executable).parent}",
+        "RELEASE_CHECKS=probe",
+        f"VERSION={os.path.relpath(tmp_path, ROOT / 'build/release-checks')}",
+    ]
+    environment = {"PATH": os.environ["PATH"], "MAKEFILES": str(extra)}
+    command = ["make", "-s", "release-checks", *variables]
+    subprocess.run(command, cwd=ROOT, env=environment, check=True)
+    assert (tmp_path / "probe.log").read_text() == "CI=true level=2\n"

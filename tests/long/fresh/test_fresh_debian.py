@@ -89,7 +89,7 @@ def run(*command: object) -> None:
     subprocess.run(list(map(str, command)), check=True, stdout=subprocess.DEVNULL)
 
 
-@pytest.fixture(scope="module", params=["bookworm", "trixie"])
+@pytest.fixture(scope="module", params=["trixie", "bookworm"])
 def root(request, tmp_path_factory) -> Iterator[Path]:
     """A minimal Debian root, with clones of the project for root and for a user."""
     if os.geteuid() != 0 or missing_tools("debootstrap"):
@@ -119,6 +119,12 @@ def root(request, tmp_path_factory) -> Iterator[Path]:
     finally:
         run("umount", instance / "dev")
         run("umount", instance / "proc")
+
+
+# The image is made of Debian 13, which is also the first release with etcd 3.5.
+on_debian_13 = pytest.mark.parametrize(
+    "root", ["trixie"], indirect=True, scope="module"
+)
 
 
 @pytest.fixture
@@ -231,14 +237,13 @@ def test_package_downgrade_restores_the_previous_version(newcomer, machines):
     )
 
 
+@on_debian_13
 def test_dockerfile_commands_produce_a_healthy_server_on_a_fresh_debian_system(
     newcomer, root
 ):
     """
     Runs the Dockerfile's steps directly, since containers cannot be built everywhere.
     """
-    if "trixie" not in str(root):
-        pytest.skip("the image is made of Debian 13")
     text = (ROOT / "deploy" / "Dockerfile").read_text(encoding="utf-8")
     text = text.replace("\\\n", "")
     reader = newcomer("root")
@@ -297,10 +302,9 @@ def test_release_artifacts_can_be_installed(newcomer, root):
     reader.type([Line("apt-get purge -y kvd", "...\n")])
 
 
-def test_live_etcd_is_migrated_to_kvd_and_back(newcomer, root):
+@on_debian_13
+def test_live_etcd_is_migrated_to_kvd_and_back(newcomer):
     """Follows the migration guide with etcd 3.5 and 100,000 keys."""
-    if "trixie" not in str(root):
-        pytest.skip("Debian 13 has etcd 3.5")
     # The Dockerfile's steps removed the apt package lists.
     install = "apt-get update && apt-get install -y etcd-server"
     newcomer("root").type([Line(install, "...\n")])
