@@ -1,5 +1,5 @@
 """
-Runs the README and the installation guide verbatim on a minimal Debian.
+Runs ``make test``, the README and the installation guide on a minimal Debian.
 
 ``make fresh`` runs this as root. It builds a root file system for each release with
 ``debootstrap``. It takes minutes, and needs the network and the default ports (2379,
@@ -14,6 +14,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
 from threading import Event
@@ -30,8 +31,11 @@ from tests.support.servers import Implementation, Server, ServerLocation, missin
 from tests.support.terminals import BackgroundProcess, Terminal
 from tests.support.writers import Writer, fill, stored_keys
 
-# The README's prerequisites, etcdctl for the manual, and systemd for the machines.
-PACKAGES = "python3-venv,make,git,curl,etcd-client,ca-certificates,systemd-sysv,dbus"
+RELEASES = ("trixie", "bookworm")
+# All that make run and make test may need.
+PREREQUISITES = "python3-venv,make,git,ca-certificates"
+# The manual also uses curl and etcdctl, and the machines use systemd.
+PACKAGES = f"{PREREQUISITES},curl,etcd-client,systemd-sysv,dbus"
 # Pass on the variables that this machine needs to reach package servers.
 PASSED = {
     *("PIP_CERT", "PIP_INDEX_URL", "SSL_CERT_FILE"),
@@ -89,36 +93,33 @@ def run(*command: object) -> None:
     subprocess.run(list(map(str, command)), check=True, stdout=subprocess.DEVNULL)
 
 
-@pytest.fixture(scope="module", params=["trixie", "bookworm"])
-def root(request, tmp_path_factory) -> Iterator[Path]:
-    """A minimal Debian root, with clones of the project for root and for a user."""
+@contextmanager
+def clean_debian(release: str, packages: str, root: Path) -> Iterator[Path]:
+    """Create a minimal Debian root, with a clone for root and one for a user."""
     if os.geteuid() != 0 or missing_tools("debootstrap"):
         pytest.skip("needs root and debootstrap")
-    instance = tmp_path_factory.mktemp(request.param)
-    run(
-        "debootstrap",
-        "--variant=minbase",
-        f"--include={PACKAGES}",
-        request.param,
-        instance,
-    )
-    shutil.copy(f"/{AUTHORITIES}", instance / AUTHORITIES)
+    run("debootstrap", "--variant=minbase", f"--include={packages}", release, root)
+    shutil.copy(f"/{AUTHORITIES}", root / AUTHORITIES)
     # Debian's installer creates /etc/hosts, but debootstrap does not.
-    (instance / "etc/hosts").write_text("127.0.0.1 localhost\n", encoding="utf-8")
-    instance.chmod(0o755)  # non-root users need access too
-    run(
-        "chroot", instance, "useradd", "--create-home", "--shell", "/bin/bash", "reader"
-    )
+    (root / "etc/hosts").write_text("127.0.0.1 localhost\n", encoding="utf-8")
+    root.chmod(0o755)  # non-root users need access too
+    run("chroot", root, "useradd", "--create-home", "--shell", "/bin/bash", "reader")
     for home in ("root", "home/reader"):
-        run("git", "clone", "-q", ROOT, instance / home / "kvd")
-    run("chroot", instance, "chown", "-R", "reader:", "/home/reader")
-    run("mount", "-t", "proc", "proc", instance / "proc")
-    run("mount", "--bind", "/dev", instance / "dev")
-    try:
-        yield instance
-    finally:
-        run("umount", instance / "dev")
-        run("umount", instance / "proc")
+        run("git", "clone", "-q", ROOT, root / home / "kvd")
+    run("chroot", root, "chown", "-R", "reader:", "/home/reader")
+    with ExitStack() as mounts:
+        for directory in ("proc", "dev", "dev/pts", "dev/shm"):
+            run("mount", "--bind", f"/{directory}", root / directory)
+            mounts.callback(run, "umount", root / directory)
+        yield root
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def root(request, tmp_path_factory) -> Iterator[Path]:
+    """A Debian root with ``PACKAGES``, which the tests of one release share."""
+    directory = tmp_path_factory.mktemp(request.param)
+    with clean_debian(request.param, PACKAGES, directory):
+        yield directory
 
 
 # The image is made of Debian 13, which is also the first release with etcd 3.5.
@@ -153,6 +154,27 @@ def machines(root, tmp_path):
         yield instance
     finally:
         instance.down()
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_make_run_and_make_test_need_only_the_prerequisites(
+    release, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(polling, "WAIT_TIMEOUT_SECONDS", INSTALL_SECONDS)
+    with clean_debian(release, PREREQUISITES, tmp_path / release) as root:
+        enter = ["chroot", "--userspec=reader", str(root)]
+        reader = FreshInstallReader(root, enter, "/home/reader", tmp_path)
+        try:
+            reader.start("make run")
+            reader.wait_ready()
+            reader.type([Line(".venv/bin/kvctl put greeting hello", "OK\n")])
+            reader.end("make run")
+            reader.type([Line("make test", "...\nmake test passed...\n")])
+            reader.start("make run")
+            reader.wait_ready()
+            reader.type([Line(".venv/bin/kvctl get greeting", "greeting\nhello\n")])
+        finally:
+            reader.kill()
 
 
 def test_readme_commands_work_for_a_non_root_user_on_a_fresh_debian_system(newcomer):
