@@ -44,8 +44,9 @@ RELEASES = {
     "1.0.0": ("4b0cdd1bf3c257c2e2949f8935ad503342aefd82", "kvd.command", 4),
     "2.0.0": ("d24a7a5ffcfb26a85e8fdb6720d8c2a0d1bcbd99", "kvd.cli.command", 5),
     "26.12.0": ("aaa94ebdd8514913f8372cf983b1ccdb36b5e0bd", "kvd.cli.command", 6),
+    "27.1.0": ("dad972286ccdec614484acbb9eb6668d86cc927d", "kvd.cli.command", 7),
 }
-LATEST = next(reversed(RELEASES))
+LATEST_TWO = list(RELEASES)[-2:]
 # Enough for the previous release to compact its log while a member is stopped.
 WRITES_PER_STEP = 150
 SNAPSHOT_OPTIONS = {"snapshot-count": 50, "snapshot-catchup-entries": 10}
@@ -289,7 +290,7 @@ def switch(server: VersionedServer, previous: Release | None) -> None:
     server.wait_ready()
 
 
-@pytest.mark.parametrize("previous", [LATEST], indirect=True)
+@pytest.mark.parametrize("previous", LATEST_TWO, indirect=True)
 @pytest.mark.parametrize("is_sender_new", [False, True], ids=["to new", "to old"])
 def test_large_snapshot_is_sent_between_versions(servers, previous, is_sender_new):
     *senders, receiver = servers
