@@ -336,8 +336,11 @@ class Operator:
 
     def _move(self, run: CheckedRun, member_id: int) -> None:
         """Change the address at which a member listens."""
-        machine = self._cluster.machines[member_id]
-        if any(str(member_id) in what.split() for what in self.unfinished):
+        # A member that replays the log of a forced cluster lists the old cluster's
+        # members for a while.
+        machine = self._cluster.machines.get(member_id)
+        is_busy = any(str(member_id) in what.split() for what in self.unfinished)
+        if machine is None or is_busy:
             return
         self._cluster.network.moves += 1
         url = peer_url_of(member_id, network=self._cluster.network.moves)
