@@ -162,13 +162,24 @@ class BlockingConnection(HTTPConnection):
         self.default_port = 443 if endpoint.secure else 80
         self._endpoint = endpoint
         self._secure = secure
-        # Keep a reference to the socket. http.client drops its own when it hands the
-        # socket to a response that will close the connection.
+        # http.client forgets both of these when it hands the socket to a response that
+        # will close the connection.
         self._connected: socket.socket | None = None
+        self._response: HTTPResponse | None = None
 
     def connect(self) -> None:
         self.sock = self._dial() if self._secure is None else self._secure(self._dial)
         self._connected = self.sock
+
+    def getresponse(self) -> HTTPResponse:
+        self._response = super().getresponse()
+        return self._response
+
+    def close(self) -> None:
+        """Close the socket, even if it belongs to an unfinished response."""
+        if self._response is not None:
+            self._response.close()
+        super().close()
 
     def _dial(self) -> socket.socket:
         endpoint = self._endpoint

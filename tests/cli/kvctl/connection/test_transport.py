@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
 import pytest
 
 from kvd.cli.kvctl.connection.transport import (
@@ -13,6 +17,7 @@ from kvd.cli.kvctl.connection.transport import (
 from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
 from kvd.net.client_core import parse_endpoint
 from tests.conformance.misbehaving import EVENT, misbehaving_server
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
 
 def make_transport(body_bytes_max=100, **options):
@@ -87,3 +92,27 @@ def test_redirect_is_reported_and_not_followed():
     ):
         transport.send(parse_endpoint(url), ClientRequest("GET", "/there"), None)
     transport.close()
+
+
+@pytest.mark.parametrize("streamed", [False, True])
+def test_failed_response_closes_its_socket_without_the_garbage_collector(streamed):
+    """After ``Connection: close``, the socket belongs to http.client's response."""
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        ThreadPoolExecutor() as pool,
+    ):
+
+        def respond():
+            peer, _ = listener.accept()
+            peer.recv(1000)
+            peer.sendall(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n" + bytes(1000))
+            return peer
+
+        accepted = pool.submit(respond)
+        endpoint = parse_endpoint(f"http://127.0.0.1:{listener.getsockname()[1]}")
+        request = ClientRequest("GET", "/", streamed=streamed)
+        with pytest.raises(InvalidResponse) as kept_with_its_frames:
+            list(make_transport().send(endpoint, request, None).lines)
+        with accepted.result() as peer, suppress(ConnectionResetError):
+            peer.settimeout(WAIT_TIMEOUT_SECONDS)
+            assert peer.recv(1) == b"", kept_with_its_frames
