@@ -44,7 +44,7 @@ RELEASES = {
     "1.0.0": ("4b0cdd1bf3c257c2e2949f8935ad503342aefd82", "kvd.command", 4),
     "2.0.0": ("d24a7a5ffcfb26a85e8fdb6720d8c2a0d1bcbd99", "kvd.cli.command", 5),
     "26.12.0": ("aaa94ebdd8514913f8372cf983b1ccdb36b5e0bd", "kvd.cli.command", 6),
-    "27.1.0": ("dad972286ccdec614484acbb9eb6668d86cc927d", "kvd.cli.command", 7),
+    "27.1.0": ("682c54fd4af76f6b7eb5a34d20c68f58c615bad7", "kvd.cli.command", 7),
 }
 LATEST_TWO = list(RELEASES)[-2:]
 # Enough for the previous release to compact its log while a member is stopped.
