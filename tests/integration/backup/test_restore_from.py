@@ -70,6 +70,7 @@ def test_empty_cluster_waits_beside_its_archive_until_restore_from_is_set(member
     first, last = members
     start(members)
     wait_ready(members)
+    wait_for_log(members, "started backup timeline")
     call_v3(first, "auth/user/add", name="root", password=ROOT[1])
     call_v3(first, "auth/role/add", name="root")
     call_v3(first, "auth/user/grant", user="root", role="root")
@@ -94,6 +95,7 @@ def test_empty_cluster_waits_beside_its_archive_until_restore_from_is_set(member
         ":".join(ROOT),
     ]
     subprocess.run([*kvctl, "backup", "take-over"], check=True)
+    wait_for_log(members, "started backup timeline")
     with sync.Client([first.url]) as client, pytest.raises(ClientError, match="user"):
         client.put("key", "anonymous")
     with sync.Client([first.url], auth=ROOT) as client:
