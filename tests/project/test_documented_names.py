@@ -27,6 +27,7 @@ FOREIGN = {
     "Resource.putChild", "ResourceExhausted", "serverAuth", "snake_case", "uPlot",
     "v3election.proto", "v3lock.proto",
     "CrashLoopBackOff", "ErrImagePull", "ImagePullBackOff",
+    "ChildrenWatch", "DataWatch", "get_children", "put_if_not_exists", "scan_iter",
 }  # fmt: skip
 
 

@@ -1,6 +1,6 @@
 """
-Runs every example in docs/python/twisted-client.rst and docs/python/recipes.rst, with
-the port changed.
+Runs the examples in the client guides and docs/python/recipes.rst, with the port
+changed. test_pages.py runs those that have a file name.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import sys
 import textwrap
 
 import pytest
-from twisted.internet.task import Clock
 
 from kvd.client.sync import Client
 from kvd.client.v3 import prefix
@@ -24,7 +23,7 @@ from tests.support.servers import Implementation, kill_all, single_member, start
 _BLOCK = re.compile(r"^\.\. code-block:: python\n\n((?:   .*\n|\n)+)", re.MULTILINE)
 EXAMPLES = [
     textwrap.dedent(item)
-    for page in ("twisted-client", "recipes")
+    for page in ("client", "v2-client", "recipes")
     for item in _BLOCK.findall((ROOT / f"docs/python/{page}.rst").read_text())
 ]
 EXPECTED_OUTPUT = {
@@ -34,8 +33,6 @@ EXPECTED_OUTPUT = {
     "DoubleBarrier(": "same round: True\nboth have left\n",
     " Barrier(": "blocked: True True\npassed\n",
     "Topic(": "milk is after the first: True\nbilling resumes with milk\n",
-    "CompareFailed": "/hosts/web/1 10.0.0.1 1\nthe key has changed\nTrue\n"
-    "/hosts/web/1 10.0.0.7\n1 None\n",
     "client.lease": "/services/web/1 10.0.0.1:80\n/services/web/1 was deleted\n",
     "client.members": "alone http://127.0.0.1:12379\n{version} True\n",
 }
@@ -115,4 +112,5 @@ def test_tls_example_accepts_generated_certificates(tmp_path, monkeypatch):
     (program,) = [item for item in EXAMPLES if "TLS.from_files" in item]
     names = {}
     exec(program, names)
-    assert names["secured"](Clock()).endpoints == ("https://127.0.0.1:2379",)
+    with names["client"] as client:
+        assert client.endpoints == ("https://127.0.0.1:2379",)

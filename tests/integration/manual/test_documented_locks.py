@@ -136,7 +136,7 @@ def test_docs_do_not_show_the_unsafe_locks_of_third_party_python_clients():
         "README.rst",
         "distributed-locks.rst",
         "quick-start.rst",
-        "scripts-and-asyncio.rst",
+        "client.rst",
     }
     for page in with_locks:
         assert not re.search(r"(import|from) (etcd3|aetcd)", page.read_text())

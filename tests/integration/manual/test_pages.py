@@ -47,7 +47,7 @@ FOLLOWED = (
     ("docs/operations/proxy.rst", ""),
     ("docs/operations/migrating.rst", ""),
     ("docs/python/embedding.rst", ""),
-    ("docs/python/scripts-and-asyncio.rst", ""),
+    ("docs/python/client.rst", ""),
     ("docs/python/recipes.rst", "Sharing a lock with Go and etcdctl"),
 )
 # Chapters that other tests run, with additional checks.
