@@ -23,7 +23,8 @@ from kvd.config import Config
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.space.alarm import NoSpaceAlarm, is_nearly_full, propose_internal
 from kvd.frontend.space.garbage_collector import GarbageCollector
-from kvd.frontend.space.limit import UNLIMITED, QuotaLimit, with_headroom
+from kvd.frontend.space.limit import QuotaLimit
+from kvd.frontend.space.policy import UNLIMITED
 from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
 from kvd.replica.node.node import Node
@@ -123,8 +124,7 @@ class Quota:
 
     def _on_ready(self, _: None) -> None:
         if self.collector.is_running:
-            if not self._alarm.raised_by:
-                self.limit.inherit(self.live_bytes)
+            self.limit.inherit(self.live_bytes, is_full=bool(self._alarm.raised_by))
             self._timers.every(POLL_SECONDS, self._poll, now=True)
 
     def stop(self) -> None:
@@ -307,13 +307,12 @@ class Quota:
         self._alarm.clear_if_resolved(self.live_bytes)
 
     def _compact_if_due(self) -> None:
-        limit, store, live = self.limit, self._v3, self.live_bytes
-        self._bytes_until_check = limit.target_bytes // _CHECKS_PER_QUOTA
+        limits, store, live = self.limit.current, self._v3, self.live_bytes
+        self._bytes_until_check = limits.target_bytes // _CHECKS_PER_QUOTA
         # A member that is still freeing a replaced v2 tree overestimates the live data.
         if not self._may_compact or self._is_compacting or self._v2.has_garbage:
             return
-        # Too little memory or disk on one member must not cost all history.
-        size = min(limit.enforced_bytes, max(limit.target_bytes, with_headroom(live)))
+        size = limits.store_bytes_max(live)
         costs = [write.cost for write in islice(self._waiting.values(), _RETRIES_MAX)]
         needed = max([cost for cost in costs if live + cost < size], default=0)
         eighth = (size - live - needed) // 8
@@ -338,8 +337,9 @@ class Quota:
             self._log_not_before = now + _LOG_SECONDS
             _log.info(
                 "compacted the v3 history up to revision {revision} to stay within "
-                "quota-backend-bytes, keeping {kept} revisions; to keep all history, "
-                "set compact-near-quota to false",
+                "{limit}, keeping {kept} revisions; to keep all history, set "
+                "compact-near-quota to false",
                 revision=revision,
+                limit=self.limit.describe_target(),
                 kept=self._v3.revision - revision,
             )

@@ -298,9 +298,9 @@ def test_member_whose_memory_is_too_small_for_the_store_says_so_and_keeps_writin
     assert "give it more memory" in harness.quota.limit.problem
     assert any(line.startswith("error not ready") for line in log_lines)
     harness.call("DeleteRange", pb.DeleteRangeRequest(key=b"live"))
-    run(harness, 1.2)
+    run(harness, 2.2)
     assert not harness.quota.limit.problem
-    assert harness.quota.bytes_max == harness.quota.limit.own_bytes
+    assert harness.quota.bytes_max == harness.quota.limit.current.own_bytes
 
 
 @pytest.mark.parametrize(
@@ -316,14 +316,6 @@ def test_derived_quota_yields_only_to_a_majority_with_more_memory(peers, is_full
     run(harness, 1.2)
     assert any(errors) == bool(harness.v3.alarms) == is_full
     assert bool(harness.quota.limit.problem) != is_full
-
-
-def test_restart_does_not_raise_the_quota_of_a_full_store():
-    harness = make_harness(0, live_bytes=60 * MEGABYTE, **LIMITED)
-    change(harness, alarm=pb.AlarmRequest(action=1, memberID=7, alarm=1))
-    harness.quota.start()
-    assert harness.quota.bytes_max == harness.quota.limit.own_bytes
-    assert not harness.quota.limit.problem
 
 
 MIB = 1 << 20
@@ -353,21 +345,138 @@ def test_default_quota_grows_with_the_disk_and_only_history_shrinks_with_it():
         assert (harness.v3.readable_size < 10 * MIB) is (quota_mib == 10)
 
 
-@pytest.mark.parametrize("quota_bytes", [0, 1 << 30, -1])
+def add_peer(harness, member_id, quota_mib, *, is_voter=True, is_27_1=False):
+    """Return the harness of a new peer whose disk sustains this quota."""
+    peer, member = make_harness(0), harness.member
+    set_disk(peer, quota_mib)
+    peer.quota.start()
+    serve = peer.member.peers[peer.member.member_id]
+
+    def serve_like_27_1(body):
+        report = serve(b"peak").result
+        return succeed(report[:8] + (report[16:] if body == b"disk" else b""))
+
+    member.peers[member_id] = serve_like_27_1 if is_27_1 else serve
+    voters, learners = member.raft.configuration.voters, frozenset({member_id})
+    configuration = Configuration(voters, learners)
+    if is_voter:
+        configuration = Configuration(voters | learners, frozenset())
+    member.raft = attrs.evolve(member.raft, configuration=configuration)
+    return peer
+
+
+def loses_history(harness):
+    """Write 15 MB, and return whether the store is then compacted to 10 MiB."""
+    run(harness, 1.2)
+    overwrite(harness, 15)
+    return harness.v3.readable_size < 10 * MIB
+
+
+any_quota = pytest.mark.parametrize("quota_bytes", [0, 1 << 30, -1])
+any_release = pytest.mark.parametrize("is_27_1", [False, True])
+
+
+@any_quota
+@any_release
 @pytest.mark.parametrize("is_peer_up", [False, True])
-def test_smallest_disk_of_a_running_member_bounds_the_history(quota_bytes, is_peer_up):
-    harness, small = make_harness(quota_bytes), make_harness(quota_bytes)
-    set_disk(small, 10)
-    small.quota.start()
-    set_peers(harness, {7: None, 8: 2 << 30})
-    harness.member.peers[7] = small.member.peers[small.member.member_id]
+def test_history_fits_the_voter_with_the_smallest_disk(
+    quota_bytes, is_27_1, is_peer_up, log_lines
+):
+    harness = make_harness(quota_bytes)
+    add_peer(harness, 7, 10, is_27_1=is_27_1)
+    add_peer(harness, 8, 4000)
     harness.quota.start()
     if not is_peer_up:
         del harness.member.peers[7]
-    run(harness, 1.2)
-    overwrite(harness, 15)
-    assert (harness.v3.readable_size < 10 * MIB) is is_peer_up
+    assert loses_history(harness)
     assert harness.quota.bytes_max == (quota_bytes or 2 << 30)
+    assert any("within the disk space of member 7," in line for line in log_lines)
+
+
+@any_quota
+@any_release
+@pytest.mark.parametrize("short", [{"own"}, {7}, {7, 8}, {"own", 7}])
+def test_disks_that_have_filled_up_cost_history_only_if_no_majority_has_space(
+    quota_bytes, is_27_1, short
+):
+    harness = make_harness(quota_bytes)
+    set_disk(harness, 4000)
+    members = {id_: add_peer(harness, id_, 4000, is_27_1=is_27_1) for id_ in (7, 8)}
+    harness.quota.start()
+    for member_id in short:
+        set_disk(members.get(member_id, harness), 10)
+    assert loses_history(harness) is (len(short) == 2)
+
+
+def test_member_that_starts_while_a_peer_is_short_of_space_keeps_the_history():
+    harness = make_harness(0)
+    set_disk(add_peer(harness, 7, 4000), 10)
+    add_peer(harness, 8, 4000)
+    harness.quota.start()
+    assert not loses_history(harness)
+
+
+@any_quota
+def test_disk_of_a_replica_does_not_limit_the_voters(quota_bytes):
+    harness = make_harness(quota_bytes)
+    add_peer(harness, 7, 10, is_voter=False)
+    harness.quota.start()
+    assert not loses_history(harness)
+
+
+@any_quota
+@pytest.mark.parametrize("is_voter_up", [False, True])
+def test_replica_does_not_compact_for_its_own_disk(quota_bytes, is_voter_up):
+    harness = make_harness(quota_bytes, live_bytes=11 * MEGABYTE)
+    set_disk(harness, 10)
+    add_peer(harness, 7, 100)
+    member = harness.member
+    if not is_voter_up:
+        del member.peers[7]
+    configuration = Configuration(frozenset({7}), frozenset({member.member_id}))
+    member.raft = attrs.evolve(member.raft, configuration=configuration)
+    harness.quota.start()
+    overwrite(harness, 15)
+    assert not harness.v3.compacted_revision
+    if is_voter_up and not quota_bytes:
+        assert harness.quota.bytes_max == 100 * MIB
+
+
+def started_with(live_mib, *, has_alarm=False):
+    harness = make_harness(0, live_bytes=int(live_mib * MIB))
+    set_disk(harness, 10)
+    if has_alarm:
+        change(harness, alarm=pb.AlarmRequest(action=1, memberID=7, alarm=1))
+    harness.quota.start()
+    return harness
+
+
+@pytest.mark.parametrize(
+    ("quota_mib", "live_mibs"), [(10, [1, 9.9]), (16, [13, 15.9]), (24, [17, 23.9])]
+)
+def test_restart_keeps_the_quota_however_much_of_it_has_been_used(quota_mib, live_mibs):
+    restarts = [started_with(live_mib) for live_mib in live_mibs]
+    restarts += [started_with(quota_mib + it, has_alarm=True) for it in (-0.1, 0.1)]
+    assert {harness.quota.bytes_max for harness in restarts} == {quota_mib * MIB}
+
+
+def test_warning_about_a_disk_that_others_have_filled_names_the_free_space(log_lines):
+    harness = make_harness(0, live_bytes=9 * MEGABYTE)
+    set_disk(harness, 100)
+    harness.quota.start()
+    set_disk(harness, 1)
+    run(harness, 3)
+    (warning,) = [line for line in log_lines if line.startswith("warn")]
+    assert "only 6 MiB of disk space are free" in warning
+
+
+def test_quota_response_to_a_27_1_peer_hides_a_passing_shortage():
+    harness = make_harness(1000)
+    set_disk(harness, 40)
+    harness.quota.start()
+    set_disk(harness, 10)
+    response = harness.member.call_peer(harness.member.member_id, "quota", b"disk")
+    assert response.result == (1000).to_bytes(8) + (40 * MIB).to_bytes(8)
 
 
 def test_quota_response_to_a_26_12_peer_is_one_number():
