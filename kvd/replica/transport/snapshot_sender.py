@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
 
 from kvd.errors import PeerError
 from kvd.raft.codec import encode_message
@@ -20,6 +22,7 @@ from kvd.replica.transport.commands import (
     CHUNKS_IN_FLIGHT_MAX,
     DEFAULT_WINDOW_CHUNKS,
     AmpValues,
+    RpcDeclined,
     SnapshotChecksum,
     SnapshotChunk,
     SnapshotData,
@@ -31,6 +34,10 @@ from kvd.replica.transport.settings import PeerSettings
 
 BLOCK_CHUNKS = (1 << 20) // CHUNK_BYTES
 """How many chunks are read together, and in a bulk transfer acknowledged together."""
+
+DECLINED_SECONDS_MIN = 3.0
+DECLINED_SECONDS_MAX = 60.0
+"""The pause after a peer has declined a snapshot is ten times the wasted time."""
 
 
 class _Acknowledgment(NamedTuple):
@@ -60,6 +67,7 @@ class SnapshotSender:
         default=None, init=False
     )
     _connection: OutboundConnection | None = attrs.field(default=None, init=False)
+    _pause: Deferred[None] | None = attrs.field(default=None, init=False)
     _cancelled: bool = attrs.field(default=False, init=False)
     sent_bytes: int = attrs.field(default=0, init=False)
 
@@ -67,7 +75,8 @@ class SnapshotSender:
         """
         Send the snapshot. Fires once it is durable on the receiver.
 
-        Fails with :class:`PeerError` or :class:`StorageError`.
+        Fails with :class:`PeerError` or :class:`StorageError`. If the receiver lacks
+        disk space, it fails only after a pause, because Raft then retries at once.
         """
         return Deferred.fromCoroutine(self._run())
 
@@ -78,8 +87,23 @@ class SnapshotSender:
             self._dial_attempt.cancel()
         if self._connection is not None:
             self._connection.drop("the snapshot transfer was canceled")
+        if self._pause is not None:
+            self._pause.cancel()
 
     async def _run(self) -> None:
+        started_at = self._clock.seconds()
+        try:
+            await self._send()
+        except RpcDeclined:
+            seconds = max(
+                10 * (self._clock.seconds() - started_at), DECLINED_SECONDS_MIN
+            )
+            self._pause = deferLater(self._clock, min(seconds, DECLINED_SECONDS_MAX))
+            with suppress(CancelledError):
+                await self._pause
+            raise
+
+    async def _send(self) -> None:
         reader = await self._persistence.open_snapshot()
         try:
             self._raise_if_canceled()

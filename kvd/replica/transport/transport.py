@@ -16,7 +16,7 @@ from kvd.errors import PeerError, StorageError
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.node.interfaces import Persistence, TransportEvents
-from kvd.replica.transport.commands import URGENT, ConnectionPurpose, RpcDeclined
+from kvd.replica.transport.commands import URGENT, ConnectionPurpose
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.outbound_connection import Dialer, OutboundConnection
@@ -327,12 +327,7 @@ class AmpTransport:
         self._clock.callLater(0, self._run_snapshot_sender, member_id, sender)
 
     def _run_snapshot_sender(self, member_id: int, sender: SnapshotSender) -> None:
-        """
-        Send a snapshot, and report the result to Raft.
-
-        A snapshot that the peer declined for lack of disk space is not reported. Raft
-        then retries only after about a minute, when it considers the snapshot lost.
-        """
+        """Send a snapshot, and report the result to Raft."""
 
         def on_transfer_finished(result: Failure | None) -> None:
             del self._senders[member_id]
@@ -348,8 +343,6 @@ class AmpTransport:
                 )
                 if not isinstance(result.value, PeerError | StorageError):
                     _log.failure("internal error while sending a snapshot", result)
-                if isinstance(result.value, RpcDeclined):
-                    return
             else:
                 _log.info(
                     "sent a snapshot of {size} bytes to member {member_id:x}",

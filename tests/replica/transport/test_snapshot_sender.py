@@ -19,7 +19,7 @@ from kvd.replica.transport.commands import (
     SnapshotStart,
 )
 from kvd.replica.transport.snapshot_receiver import IncomingSnapshot
-from kvd.replica.transport.snapshot_sender import BLOCK_CHUNKS
+from kvd.replica.transport.snapshot_sender import BLOCK_CHUNKS, DECLINED_SECONDS_MIN
 from tests.replica.transport import network
 from tests.replica.transport.network import META, TransportCluster
 from tests.replica.transport.raw_peer import RawPeerClient
@@ -252,8 +252,10 @@ def test_snapshot_that_does_not_fit_on_the_disk_is_declined_and_can_be_retried(
     two.disk.full = True
     for _ in range(3):
         one.transport.send([INSTALL_SNAPSHOT])
-        cluster.run(5)
-    assert one.events.snapshots == [], "Raft retries the transfer after a timeout"
+        cluster.run(DECLINED_SECONDS_MIN - 1)
+        assert one.events.snapshots == [], "Raft would retry at once"
+        cluster.run(2)
+        assert one.events.snapshots.pop() == (2, False)
     assert two.messages == []
     assert [writer.state for writer in two.disk.writers] == ["aborted"] * 3
     assert sum(two.disk.writes) < 3 << 20
@@ -277,9 +279,11 @@ def test_snapshot_is_declined_if_the_disk_fills_up_while_it_is_being_finalized()
     while not two.disk.writers or len(two.disk.writers[0].content) < len(CONTENT):
         cluster.run(0.0005)
     two.disk.full = True
-    cluster.run(5)
+    cluster.run(1)
     assert one.events.snapshots == []
     assert two.disk.writers[0].state == "aborted"
+    one.transport.set_peers({})
+    assert one.events.snapshots == [(2, False)], "the pause is canceled"
 
 
 def test_receiver_disk_error_aborts_the_snapshot_transfer(log_lines):
