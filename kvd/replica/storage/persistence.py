@@ -477,16 +477,15 @@ class SnapshotFileWriter:
         try:
             self._storage.make_space(size)
             yield
-        except (InsufficientDiskSpace, DiskFull) as no_space:
-            self._storage.is_out_of_space = True
-            self._discard_snapshot_file()
-            raise InsufficientDiskSpace(str(no_space)) from no_space
-        except OSError as error:
-            if error.errno not in DISK_FULL:
+        except (InsufficientDiskSpace, DiskFull, OSError) as error:
+            if isinstance(error, OSError) and error.errno not in DISK_FULL:
                 raise
+            if not isinstance(error, InsufficientDiskSpace):
+                self._storage.space.is_data_disk_full = True
             self._storage.is_out_of_space = True
             self._discard_snapshot_file()
-            raise InsufficientDiskSpace(str(storage_error_from(error))) from error
+            why = storage_error_from(error) if isinstance(error, OSError) else error
+            raise InsufficientDiskSpace(str(why)) from error
 
     async def _commit(self) -> None:
         storage, run = self._storage, self._storage.run

@@ -15,6 +15,7 @@ from kvd.replica.storage.data_dir import (
     Identity,
     StorageSettings,
     remove_files,
+    storage_error_from,
 )
 from kvd.replica.storage.records import (
     EMPTY_SAVE,
@@ -149,8 +150,14 @@ def recover(
         # all earlier records were durable, so that corruption in them is not mistaken
         # for a torn write.
         wal.save(EMPTY_SAVE if mark is None else RaftStateRecord(None, (), mark))
-    except (DiskFull, OSError):
+    except (DiskFull, OSError) as error:
         wal.close_file()
+        why = storage_error_from(error) if isinstance(error, OSError) else error
+        # The free space may not show this shortage. Make space for the next attempt.
+        while isinstance(why, DiskFull) and (
+            snapshots.purge(is_low=True) or wal.purge(newest.meta.index)
+        ):
+            pass
         raise
     wal.write_sync_marker()
     recovered = RecoveredState(

@@ -21,6 +21,8 @@ class SpaceManager:
     are kept as a fallback and for lagging followers, but only while there is space.
 
     :ivar temporary_bytes: the size of the temporary files, which their writers update.
+    :ivar is_data_disk_full: a snapshot has found the disk full. Such an error outranks
+        the measurement, which does not show every quota, nor a lack of inodes.
     """
 
     _disk: Disk
@@ -28,6 +30,7 @@ class SpaceManager:
     _snapshots: SnapshotDirectory
     _reserve_bytes: int
     temporary_bytes: int = 0
+    is_data_disk_full: bool = False
 
     def measure(self, wal: Wal, applied_index: int = 0) -> DiskUsage:
         """Measure the free space and the files."""
@@ -40,7 +43,7 @@ class SpaceManager:
         return DiskUsage(
             reserve_bytes=self._reserve_bytes,
             data_free_bytes=disk.free_bytes(data.snap_dir),
-            wal_free_bytes=disk.free_bytes(data.wal_dir),
+            wal_free_bytes=0 if wal.deferred else disk.free_bytes(data.wal_dir),
             is_shared=is_shared,
             snapshot_bytes=snapshots.size + self.temporary_bytes,
             wal_bytes=wal.size,
@@ -56,6 +59,7 @@ class SpaceManager:
         wal.limit_segments(usage.segment_bytes)
         if self._purge(wal, usage, 0):
             return None
+        self.is_data_disk_full = False
         # No further write may come to seal a segment from before the budget shrank.
         size = min(wal.current_record_bytes, usage.wal_free_bytes)
         if usage.wal_bytes and usage.segment_bytes < size:
@@ -85,8 +89,10 @@ class SpaceManager:
     def _purge(self, wal: Wal, usage: DiskUsage, size: int) -> bool:
         """Delete one file that is over budget, or takes the margin with ``size``."""
         wanted = usage.reserve_bytes + usage.margin_bytes
-        is_short = usage.data_free_bytes - size < wanted
-        is_wal_over = usage.wal_bytes > usage.wal_budget_bytes
+        is_wal_full = wal.deferred is not None
+        is_full = self.is_data_disk_full or (is_wal_full and usage.is_shared)
+        is_short = is_full or usage.data_free_bytes - size < wanted
+        is_wal_over = is_wal_full or usage.wal_bytes > usage.wal_budget_bytes
         is_wal_due = is_wal_over or (is_short and usage.is_shared)
         if is_wal_due and wal.purge(usage.newest_index):
             return True

@@ -18,7 +18,12 @@ from kvd.base.histogram import Histogram, Peak, exponential_bounds
 from kvd.errors import DiskFull, InvariantViolated, StorageError, invariant
 from kvd.raft.messages import HardState
 from kvd.replica.node.settings import required_free_bytes
-from kvd.replica.storage.data_dir import Identity, StorageSettings, rename_file
+from kvd.replica.storage.data_dir import (
+    Identity,
+    StorageSettings,
+    rename_file,
+    storage_error_from,
+)
 from kvd.replica.storage.log_state import LogState
 from kvd.replica.storage.records import (
     EMPTY_SAVE,
@@ -268,7 +273,7 @@ class Wal:
     def _seal_segment(self, seal: bytes) -> None:
         file = self._open_file()
         self._trim_preallocated_space(file)
-        self._append(file, seal)
+        self._append(file, seal, 0)
         self._segments[-1].size = self._size + len(seal)
         file.sync()
         self.close_file()
@@ -350,9 +355,7 @@ class Wal:
         data, chain = self._encode(type_, body)
         file = self._open_file()
         try:
-            if self._ahead_bytes and self._size + len(data) > self._allocated_end:
-                self._preallocate_space(file, len(data) + self._ahead_bytes)
-            self._append(file, data)
+            self._append(file, data, self._ahead_bytes)
             started_at = self._seconds()
             file.sync()
         except OSError as error:
@@ -368,18 +371,30 @@ class Wal:
         self._chain = chain
         self._size += len(data)
 
-    def _append(self, file: AppendFile, data: bytes) -> None:
+    def _append(self, file: AppendFile, data: bytes, ahead_bytes: int) -> None:
         try:
+            if ahead_bytes and self._size + len(data) > self._allocated_end:
+                self._preallocate_space(file, len(data) + ahead_bytes)
             file.append(data)
         except OSError as error:
             if error.errno not in DISK_FULL:
                 raise
-            # No fsync has failed, so the rest of the file is known to be durable.
-            path = self._segments[-1].path
+            # A copy-on-write disk may be too full even to truncate. The undo is then
+            # the first step of the retry.
+            self._steps.appendleft(self._undo_append)
+            self._undo_append()
+            self._steps.popleft()
+            raise DiskFull(str(error.strerror), path=self._segments[-1].path) from error
+
+    def _undo_append(self) -> None:
+        # No fsync has failed, so the rest of the file is known to be durable.
+        path = self._segments[-1].path
+        try:
             self._disk.truncate(path, self._size)
-            file.close()
-            self._file, self._allocated_end = self._disk.append_to(path), 0
-            raise DiskFull(str(error.strerror), path=path) from error
+        except OSError as error:
+            raise storage_error_from(error, path) from error
+        self.close_file()
+        self._file, self._allocated_end = self._disk.append_to(path), 0
 
     def is_disk_full(self) -> bool:
         """Return whether even creating a segment might fail."""

@@ -2,12 +2,13 @@
 
 import contextlib
 import errno
+from functools import partial
 
 import attrs
 import pytest
 from twisted.internet.defer import Deferred
 
-from kvd.errors import InsufficientDiskSpace, InvariantViolated, StorageError
+from kvd.errors import DiskFull, InsufficientDiskSpace, InvariantViolated, StorageError
 from kvd.replica.storage.data_dir import StorageSettings
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.storage.records import (
@@ -357,6 +358,86 @@ def test_member_that_crashed_on_a_full_disk_deletes_obsolete_files_to_start(
     assert machine.reopen().recovered.snapshot == meta_at(29)
 
 
+def hide_the_shortage(machine, free_space=0):
+    """Fill the disk like a file system quota, which the free space does not show."""
+    machine.disk.free_bytes = lambda _: 1 << 40
+    machine.disk.capacity = machine.disk.used + free_space
+
+
+def save_or_defer(machine, *args):
+    saved = Deferred()
+    machine.persistence.save_with_callback(saved.callback, None, *args)
+    machine.do(saved)
+
+
+def test_wal_write_that_meets_a_hidden_quota_deletes_obsolete_files():
+    machine = with_obsolete_files()
+    hide_the_shortage(machine)
+    with pytest.raises(InsufficientDiskSpace):
+        save_or_defer(machine, entries(30, 30), None)
+    assert free_bytes(machine) == 0
+    assert len(machine.disk.list(SNAP)) == 1
+    save_or_defer(machine, entries(30, 30), None)
+    assert free_bytes(machine) == 1 << 40
+    assert list(machine.reopen().recovered.entries) == list(entries(30, 30))
+
+
+@pytest.mark.parametrize("received", [False, True])
+def test_snapshot_that_meets_a_hidden_quota_deletes_obsolete_files(received):
+    machine = with_obsolete_files()
+    machine.save(None, entries(30, 30))
+    hide_the_shortage(machine, 100)
+    with pytest.raises(InsufficientDiskSpace):
+        machine.write_snapshot(meta_at(30), bytes(500), received=received)
+    free_bytes(machine)
+    machine.write_snapshot(meta_at(30), bytes(500), received=received)
+    free_bytes(machine)
+    assert len(machine.disk.list(SNAP)) == 2, "obsolete files are kept again"
+
+
+def test_start_that_meets_a_hidden_quota_makes_space_for_the_next_attempt():
+    machine = with_obsolete_files()
+    hide_the_shortage(machine)
+    with pytest.raises(DiskFull):
+        machine.reopen()
+    assert machine.reopen().recovered.snapshot == meta_at(29)
+
+
+EDQUOT = OSError(errno.EDQUOT, "Disk quota exceeded")
+
+
+@pytest.mark.parametrize("call", ["append", "allocate"])
+def test_start_waits_if_the_disk_is_too_full_to_undo_a_write(call):
+    machine = started(ahead_bytes=100)
+    machine.close()
+    machine.disk.failing = {call: EDQUOT, "truncate": EDQUOT}
+    with pytest.raises(DiskFull):
+        machine.open()
+    assert list(machine.reopen().recovered.entries) == list(entries(1, 3))
+
+
+def test_partial_write_that_cannot_be_undone_yet_is_undone_before_its_retry():
+    machine = started(ahead_bytes=0)
+    hide_the_shortage(machine, 10)
+    machine.disk.failing = {"truncate": EDQUOT}
+    for _ in range(2):
+        with pytest.raises(InsufficientDiskSpace):
+            save_or_defer(machine, entries(4, 4), None)
+        machine.disk.capacity = 1 << 40
+    machine.disk.failing = {}
+    save_or_defer(machine, entries(4, 4), None)
+    assert list(machine.reopen().recovered.entries) == list(entries(1, 4))
+
+
+def test_failed_fsync_while_undoing_a_write_is_fatal(monkeypatch):
+    machine = started(ahead_bytes=0)
+    hide_the_shortage(machine, 10)
+    monkeypatch.setattr("kvd.replica.storage.data_dir.is_fsync_failure", lambda _: True)
+    machine.disk.failing = {"truncate": EDQUOT}
+    with pytest.raises(StorageError):
+        save_or_defer(machine, entries(4, 4), None)
+
+
 @pytest.mark.parametrize("is_retried", [False, True])
 @pytest.mark.parametrize("installed", [None, meta_at(9)])
 @pytest.mark.parametrize("free_space", [0, 1, 14])
@@ -364,14 +445,7 @@ def test_raft_write_on_a_full_disk_can_be_retried(free_space, installed, is_retr
     machine = started(reserve_bytes=1000, segment_bytes=1)
     machine.write_snapshot(meta_at(9), received=True)
     index = 10 if installed else 4
-
-    def save():
-        saved = Deferred()
-        machine.persistence.save_with_callback(
-            saved.callback, None, entries(index, index), installed
-        )
-        machine.do(saved)
-
+    save = partial(save_or_defer, machine, entries(index, index), installed)
     for _ in range(2):
         machine.disk.capacity = machine.disk.used + free_space
         with pytest.raises(InsufficientDiskSpace):
