@@ -135,13 +135,17 @@ class Disk(ReadableDisk, Protocol):
         Take an exclusive file lock. Raises ``BlockingIOError`` if it is already held.
         """
 
-    def free_bytes(self, directory: str) -> int: ...
+    def free_bytes(self, directory: str) -> int:
+        """Return the free space, or :data:`UNKNOWN_FREE_BYTES`."""
 
     def file_system_id(self, directory: str) -> int:
         """Return a number that is the same for directories on one file system."""
 
 
 DISK_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+
+UNKNOWN_FREE_BYTES: Final = 1 << 60
+"""The free space of a file system that reports no size: ample, until a write fails."""
 
 # When file space is preallocated by writing zeros, each write has at most this size.
 _ZEROS_MAX: Final = 1 << 20
@@ -391,6 +395,8 @@ class RealDisk:
 
     def free_bytes(self, directory: str) -> int:
         found = os.statvfs(directory)
+        if not found.f_blocks * found.f_frsize:
+            return UNKNOWN_FREE_BYTES
         return found.f_bavail * found.f_frsize
 
     def file_system_id(self, directory: str) -> int:

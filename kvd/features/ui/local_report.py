@@ -51,8 +51,9 @@ class LocalReportBuilder:
             ("kvd_disk_reserve_bytes", ()): self._member.config.disk_reserve_bytes,
             ("kvd_save_seconds", ()): self._member.node.driver.wal_write_seconds,
             ("kvd_out_of_space", ()): status.out_of_space,
-            ("kvd_disk_free_bytes", ()): self._member.node.disk_space.free_bytes or 0,
         }
+        if (free_bytes := self._member.node.disk_space.free_bytes) is not None:
+            metrics["kvd_disk_free_bytes", ()] = free_bytes
         for progress in status.raft.progress:
             to = (("To", f"{progress.member_id:x}"),)
             lag = status.raft.last_index - progress.match

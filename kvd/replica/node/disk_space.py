@@ -13,6 +13,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from kvd.base.disk import UNKNOWN_FREE_BYTES
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.raft.log import Log
 from kvd.raft.messages import Entry, EntryKind
@@ -60,8 +61,9 @@ class DiskSpaceGuard:
 
     @property
     def free_bytes(self) -> int | None:
-        """The last measured free space, or None before the first measurement."""
-        return None if self.usage is None else self.usage.free_bytes
+        """The last measured free space, or None if it is unknown."""
+        free_bytes = self.usage.free_bytes if self.usage else UNKNOWN_FREE_BYTES
+        return None if free_bytes == UNKNOWN_FREE_BYTES else free_bytes
 
     @property
     def is_nearly_full(self) -> bool:

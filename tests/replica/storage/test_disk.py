@@ -12,7 +12,7 @@ from itertools import count
 
 import pytest
 
-from kvd.base.disk import RealDisk
+from kvd.base.disk import UNKNOWN_FREE_BYTES, RealDisk
 from kvd.errors import DiskFull, StorageError
 from kvd.replica.storage.data_dir import take_lock
 from tests.replica.storage.disk_helpers import opened
@@ -322,7 +322,7 @@ def test_write_interrupted_by_a_signal_completes(disk, path):
     """
     code = """
 import os, signal, sys, threading
-from kvd.base.disk import _RealFile
+from kvd.base.disk import UNKNOWN_FREE_BYTES, _RealFile
 signal.signal(signal.SIGALRM, lambda *_: None)
 signal.setitimer(signal.ITIMER_REAL, 0.002, 0.002)
 read, write = os.pipe()
@@ -613,3 +613,11 @@ def test_probe_modifies_the_directory_but_adds_no_file(disk, tmp_path):
     disk.probe(str(tmp_path))
     assert tmp_path.stat().st_mtime > 0
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(("blocks", "expected"), [(0, UNKNOWN_FREE_BYTES), (9, 0)])
+def test_file_system_that_reports_no_size_is_not_full(monkeypatch, blocks, expected):
+    """A ramfs reports 0 blocks."""
+    found = os.statvfs_result((4096, 4096, blocks, 0, 0, 0, 0, 0, 0, 255))
+    monkeypatch.setattr(os, "statvfs", lambda _: found)
+    assert RealDisk().free_bytes("/data") == expected

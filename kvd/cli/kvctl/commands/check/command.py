@@ -11,6 +11,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
+from kvd.base.disk import RealDisk
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.apis.endpoints import are_endpoints_given, tls_files
 from kvd.cli.kvctl.apis.survey import (
@@ -138,8 +139,7 @@ def _check_data_dir(data_dir: str) -> Iterator[Finding]:
             mounts = file.read()
     except OSError:
         mounts = ""
-    space = os.statvfs(real)
-    yield from disk.check_data_dir(real, mounts, space.f_bavail * space.f_frsize)
+    yield from disk.check_data_dir(real, mounts, RealDisk().free_bytes(real))
 
 
 def _read_file(path: str) -> bytes:
