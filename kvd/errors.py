@@ -80,6 +80,10 @@ class UnavailableReason(Enum):
     QUOTA = "mvcc: database space exceeded"
     DISK_FULL = "the disk is full"
     DISK_STALLED = "this member's disk is stalled; use another member"
+    # Clients recognize the text of DISK_STALLED, and fail over.
+    FULL_DISK_STALLED = (
+        "the disk is full: this member's disk is stalled; use another member"
+    )
     TOO_MANY_REQUESTS = "too many requests"
     FEATURE_LEVEL = "some members are too old to support this request; upgrade them"
 

@@ -81,7 +81,8 @@ def test_overload_backoff_is_capped_unless_the_server_requests_more():
     assert backoff_seconds(0, "7") == 7
 
 
-def test_write_that_a_stalled_member_rejected_may_be_sent_to_another():
-    body = json.dumps({"message": UnavailableReason.DISK_STALLED.value}).encode()
+@pytest.mark.parametrize("reason", ["DISK_STALLED", "FULL_DISK_STALLED"])
+def test_write_that_a_stalled_member_rejected_may_be_sent_to_another(reason):
+    body = json.dumps({"message": UnavailableReason[reason].value}).encode()
     assert classify_response(503, body) is Verdict.NOT_APPLIED
     assert classify_response(412, body) is Verdict.FINAL  # It only quotes a value.

@@ -31,6 +31,7 @@ _UNAVAILABLE: Final = {
     UnavailableReason.QUOTA: rpc_errors.NO_SPACE,
     UnavailableReason.DISK_FULL: rpc_errors.DISK_FULL,
     UnavailableReason.DISK_STALLED: rpc_errors.DISK_STALLED,
+    UnavailableReason.FULL_DISK_STALLED: rpc_errors.FULL_DISK_STALLED,
     UnavailableReason.TOO_MANY_REQUESTS: rpc_errors.TOO_MANY_REQUESTS,
     UnavailableReason.FEATURE_LEVEL: rpc_errors.NOT_CAPABLE,
 }

@@ -36,22 +36,22 @@ def unavailable_reason(
     *,
     is_stopping: bool,
     is_leaving: bool,
-    is_stalled: bool,
+    stall: UnavailableReason | None,
     is_paused: bool,
 ) -> UnavailableReason | None:
     """
     Return why the member must reject a request, or None if it can accept it.
 
     :param is_leaving: the member has applied its own removal from the cluster.
-    :param is_stalled: a stuck or full disk keeps the member from saving entries.
+    :param stall: whether a stuck or a full disk keeps the member from saving entries.
     :param is_paused: the process has just resumed from a long pause.
     """
     if is_stopping or (is_leaving and kind is not RequestKind.MEMBERSHIP_CHANGE):
         return UnavailableReason.STOPPED
     if is_paused and kind is RequestKind.MEMBERSHIP_CHANGE:
         return UnavailableReason.TIMED_OUT
-    if is_stalled and kind is not RequestKind.LEADERSHIP_CHECK:
-        return UnavailableReason.DISK_STALLED
+    if stall is not None and kind is not RequestKind.LEADERSHIP_CHECK:
+        return stall
     if is_paused and kind is RequestKind.WRITE:
         return UnavailableReason.TIMED_OUT
     return None

@@ -8,6 +8,7 @@ from typing import Final
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from kvd.errors import UnavailableReason
 from kvd.raft.messages import RaftRole
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.disk_space import DiskSpaceGuard
@@ -37,8 +38,9 @@ class DiskHealth:
     Reports the state of the disk to the Raft core, and gives up leadership over it.
 
     :param transfer: starts a leadership transfer to a member.
-    :param on_stall_changed: called whenever ``is_stalled`` changes.
-    :ivar is_stalled: whether a stuck or full disk keeps this member from serving.
+    :param on_stall_changed: called whenever a stall starts or ends.
+    :ivar stall: the error for clients, while a stuck or full disk keeps this member
+        from serving.
     """
 
     def __init__(
@@ -67,7 +69,7 @@ class DiskHealth:
         self._next_snapshot_transfer = 0.0
         self._next_snapshot_warning = 0.0
         self._fit_to_lead_at = 0.0
-        self.is_stalled = False
+        self.stall: UnavailableReason | None = None
 
     def tick(self) -> None:
         """Check the free space and the duration of the WAL write in flight."""
@@ -83,7 +85,7 @@ class DiskHealth:
         )
         self._was_overdue = is_overdue
         is_stuck = is_stalled or seconds > self._settings.request_timeout_seconds
-        if is_stuck and not self._is_stuck:
+        if is_stuck and not self._is_stuck and not self._driver.is_wal_full:
             _log.error(
                 "a write to the WAL has been in progress for {seconds:.0f} s; check "
                 "the disk",
@@ -92,11 +94,7 @@ class DiskHealth:
         self._is_stuck = is_stuck
         if self._disk_space.is_dropping_entries and self._raft.is_held_back_by_disk:
             is_stalled = True
-        if is_stalled != self.is_stalled:
-            self.is_stalled = is_stalled
-            if is_stalled:
-                _log.error("rejecting requests until the write to the WAL completes")
-            self._on_stall_changed()
+        self._set_stalled(is_stalled)
         now = self._clock.seconds()
         blocks_change = is_overdue and self._driver.change_gate.is_holding
         is_unfit = (
@@ -108,6 +106,18 @@ class DiskHealth:
         # Disks often fail together, so give the followers time to report theirs.
         elif now - self._fit_to_lead_at > self._settings.election_timeout_seconds:
             self._resign(now, can_save=not is_overdue)
+
+    def _set_stalled(self, is_stalled: bool) -> None:
+        is_full = self._driver.is_wal_full or self._disk_space.is_dropping_entries
+        stall, until = UnavailableReason.DISK_STALLED, "the write to the WAL completes"
+        if is_full:
+            stall, until = UnavailableReason.FULL_DISK_STALLED, "disk space is freed"
+        was_stalled = self.stall is not None
+        self.stall = stall if is_stalled else None
+        if is_stalled != was_stalled:
+            if is_stalled:
+                _log.error("rejecting requests until {until}", until=until)
+            self._on_stall_changed()
 
     def _check_snapshot_space(self, now: float) -> bool:
         """Warn if a follower's snapshot does not fit, and return whether to resign."""

@@ -319,7 +319,7 @@ class Node:
     @property
     def is_stalled(self) -> bool:
         """Whether a stuck disk makes this member reject writes and quorum reads."""
-        return self._disk_health.is_stalled
+        return self._disk_health.stall is not None
 
     @property
     def leader_id(self) -> int:
@@ -425,7 +425,7 @@ class Node:
             kind,
             is_stopping=self._stopping,
             is_leaving=self._membership.is_leaving,
-            is_stalled=self._disk_health.is_stalled,
+            stall=self._disk_health.stall,
             is_paused=self.timeout_reasons.was_process_just_paused(now=now),
         )
 
@@ -506,7 +506,7 @@ class Node:
             _READ,
             is_stopping=self._stopping,
             is_leaving=self._membership.is_leaving,
-            is_stalled=self._disk_health.is_stalled,
+            stall=self._disk_health.stall,
             is_paused=False,
         )
         if reason is not None:
@@ -827,14 +827,14 @@ class Node:
         self._on_removed(reason)
 
     def _stall_changed(self) -> None:
-        if self.is_stalled:
+        if stall := self._disk_health.stall:
             # The pending writes may still take effect, as after any other timeout.
             self.proposals.expire(
                 before=inf, reason=lambda _: UnavailableReason.TIMED_OUT
             )
             self.reads.expire(
                 before=inf,
-                reason=lambda _: UnavailableReason.DISK_STALLED,
+                reason=lambda _: stall,
                 spare_leadership_checks=True,
             )
         for callback in self._stall_callbacks:

@@ -77,6 +77,9 @@ FUTURE_REV: Final = _out_of_range("mvcc: required revision is a future revision"
 NO_SPACE: Final = _exhausted("mvcc: database space exceeded")
 DISK_FULL: Final = _unavailable("the disk is full")
 DISK_STALLED: Final = _unavailable("this member's disk is stalled; use another member")
+FULL_DISK_STALLED: Final = _unavailable(
+    "the disk is full: this member's disk is stalled; use another member"
+)
 LEASE_NOT_FOUND: Final = _server_error(Status.NOT_FOUND, "requested lease not found")
 LEASE_EXIST: Final = _precondition("lease already exists")
 LEASE_TTL_TOO_LARGE: Final = _out_of_range("too large lease TTL")

@@ -202,7 +202,8 @@ def test_follower_with_a_full_disk_stops_appending_and_resumes_by_itself():
     cluster.run(5.0)
     assert (full.node.last_index, full.fatal, cluster.leader) == (last, [], leader)
     assert (
-        cluster.result(full.node.read_index()).reason is UnavailableReason.DISK_STALLED
+        cluster.result(full.node.read_index()).reason
+        is UnavailableReason.FULL_DISK_STALLED
     )
     set_free_space(cluster, 1 << 40)
     assert isinstance(cluster.result(put(full, "/a", "2")), AppliedResult)
