@@ -140,7 +140,7 @@ class LeaseClock:
         # Batches of leases whose deadlines the previous leader has failed to provide.
         self._unfetched: deque[list[int]] = deque()
         # Leases whose deadlines are being fetched from the previous leader, and that
-        # this member has not renewed in the meantime.
+        # this member has not renewed or reported in the meantime.
         self._inheriting: set[int] = set()
         # The term that the deadlines belong to, or 0 if this member is not the leader.
         self._term = 0
@@ -222,13 +222,19 @@ class LeaseClock:
         if self._has_unapplied_change(lease_ids, index):
             await self._member.read_index()
             await self._confirm_leadership()
-        now, leases = self._now(), self._machine.lessor.leases
-        return [
-            max(0, int(self._deadline(lease_id, leases[lease_id]) - now))
-            if lease_id in leases
-            else UNKNOWN
-            for lease_id in lease_ids
-        ]
+        now = self._now()
+        return [self._report_ttl(lease_id, now) for lease_id in lease_ids]
+
+    def _report_ttl(self, lease_id: int, now: float) -> int:
+        lease = self._machine.lessor.leases.get(lease_id)
+        if lease is None:
+            return UNKNOWN
+        deadline = self._deadline(lease_id, lease)
+        # A client may rely on this deadline, so the former leader's cannot replace it.
+        self._inheriting.discard(lease_id)
+        if lease_id not in self._deadlines:
+            self._deadlines.set(lease_id, deadline)
+        return max(0, int(deadline - now))
 
     def leases_by_deadline(self) -> list[int]:
         """

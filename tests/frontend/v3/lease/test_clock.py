@@ -404,6 +404,18 @@ def test_deadline_received_late_from_the_former_leader_does_not_undo_a_renewal()
     assert remaining_ttl(new, 7) in {58, 59}
 
 
+@pytest.mark.parametrize("seconds", [0, 0.2], ids=["unscheduled", "being fetched"])
+def test_deadline_from_the_former_leader_does_not_shorten_a_reported_ttl(seconds):
+    _, new = change_leader()
+    send_request = new.call_peer
+    new.call_peer = lambda *request: deferLater(new.clock, 0.5, send_request, *request)
+    new.run(seconds)
+    new.run(remaining_ttl(new, 7) - 0.1)
+    assert 7 in new.machine.lessor.leases
+    new.run(2)
+    assert 7 not in new.machine.lessor.leases
+
+
 def test_time_without_a_quorum_does_not_count_against_an_inherited_lease():
     def lose_quorum(old):
         old.quorum = False
