@@ -9,6 +9,7 @@ import attrs
 from kvd.errors import invariant
 from kvd.features.audit.v3 import Audit
 from kvd.frontend.admin.membership import Membership
+from kvd.frontend.admin.status import describe_lagging_disk
 from kvd.frontend.passwords.checks import PasswordChecks
 from kvd.frontend.v3.auth.authorization import Authorization, Tokens
 from kvd.frontend.v3.auth.service import AuthService
@@ -149,6 +150,7 @@ class V3Api:
             self.context.config.max_request_bytes,
         )
         maintenance = Maintenance(self.context, self._export_database)
+        health = HealthService(self._is_serving, self.context.clock)
         services: Rpcs = {
             **stored,
             **coroutine_rpcs("etcdserverpb.Cluster", self._cluster_service()),
@@ -159,7 +161,7 @@ class V3Api:
                 "v3electionpb.Election", Elections(client, self.context.store)
             ),
             **coroutine_rpcs("kvdpb.Migration", MigrationService(self.context)),
-            **build_rpc_table("grpc.health.v1.Health", HealthService()),
+            **build_rpc_table("grpc.health.v1.Health", health),
         }
         services = with_default_handlers(services, self.context)
         missing = METHODS.keys() - services.keys()
@@ -171,6 +173,11 @@ class V3Api:
         # error a client sees if its request fails several checks.
         services = self.authorization.wrap_rpcs(services)
         return self._with_audit(self.availability.wrap_rpcs(services))
+
+    def _is_serving(self) -> bool:
+        """Return whether load-balancing clients should keep using this member."""
+        is_lagging = bool(describe_lagging_disk(self.context.member))
+        return not (is_lagging or self.availability.is_leaderless())
 
     def _with_audit(self, rpcs: Rpcs) -> Rpcs:
         return rpcs if self.audit is None else self.audit.wrap_rpcs(rpcs)

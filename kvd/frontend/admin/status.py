@@ -24,9 +24,11 @@ from kvd.net.http import common_responses
 from kvd.net.http.exchange import Request, Response
 from kvd.net.http.json_text import quoted
 from kvd.net.http.query import query_values_by_name
+from kvd.replica.node.node import Node
 from kvd.store.mvcc.alarms import NO_SPACE
 
 _NO_LEADER: Final = "there is no leader"
+_LOW_DISK: Final = "less than disk-reserve-bytes is free"
 _READ: Final = "linearizable_read"
 ALARMS: Final = {1: "NOSPACE", 2: "CORRUPT"}
 """Kinds of alarms, by their numbers in the v3 API."""
@@ -119,7 +121,7 @@ def handle_readyz(
     own_id = member.node.member_id
     serves_all = member.config.autopilot or member.cluster.is_read_replica(own_id)
     is_learner = own_id in status.raft.configuration.learners and not serves_all
-    disk_problem = _describe_lagging_disk(member)
+    disk_problem = describe_lagging_disk(member.node)
     peer_problem = member.describe_peer_problem()
     checks = {
         "leader": (not status.leader, _NO_LEADER),
@@ -127,7 +129,7 @@ def handle_readyz(
             not status.ready_to_serve,
             "this member has not yet published its name and client URLs",
         ),
-        "disk_space": (status.out_of_space, "less than disk-reserve-bytes is free"),
+        "disk_space": (status.out_of_space, _LOW_DISK),
         "disk": (bool(disk_problem), disk_problem),
         "memory": (bool(member.quota.limit.problem), member.quota.limit.problem),
         "peers": (bool(peer_problem), peer_problem),
@@ -155,13 +157,21 @@ def handle_readyz(
     )
 
 
-def _describe_lagging_disk(member: MemberContext) -> str:
+def describe_disk_problem(node: Node) -> str:
+    """Describe a disk that makes ``/readyz`` fail, or return an empty string."""
+    if node.disk_space.is_low:
+        return f"its disk is nearly full: {_LOW_DISK}"
+    return describe_lagging_disk(node) or (
+        "its disk is stalled" if node.is_stalled else ""
+    )
+
+
+def describe_lagging_disk(node: Node) -> str:
     """
     Describe a stuck disk if the other members have committed entries without it.
 
     A quorum has saved every committed entry, so it stays ready even if all disks stall.
     """
-    node = member.node
     if node.commit_index <= node.saved_index:
         return ""
     return describe_stuck_save(node.driver.wal_write_seconds)

@@ -162,7 +162,7 @@ def test_v2_key_fast_path_is_not_used_when_kvd_is_mounted_in_another_site(
     example, path
 ):
     outer = MountedMember(
-        rpcs=build_rpc_table("grpc.health.v1.Health", HealthService())
+        rpcs=build_rpc_table("grpc.health.v1.Health", HealthService(bool, None))
     )
     own, site = outer.request_both("GET", path)
     assert b"404 page not found" not in own

@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 import attrs
 from twisted.internet.defer import DeferredLock
 
-from kvd.frontend.admin.status import ALARMS
+from kvd.frontend.admin.status import ALARMS, describe_disk_problem
 from kvd.frontend.admin.versions import minor_version
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.frontend.v3.context import ServiceContext
@@ -76,6 +76,8 @@ class Maintenance:
             f"memberID:{id_} alarm:{ALARMS.get(kind, kind)} "
             for id_, kind in machine.alarms
         ]
+        if problem := describe_disk_problem(member):
+            errors.append(f"memberID:{member.member_id} {problem}")
         config = self._context.config
         response = pb.StatusResponse(
             version=config.reported_etcd_version,

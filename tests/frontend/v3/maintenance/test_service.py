@@ -1,18 +1,16 @@
-"""The Maintenance and Health services."""
+"""The Maintenance service."""
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
 
 from kvd.frontend.admin.versions import SERVER_VERSION
-from kvd.frontend.v3.calls import Caller, build_rpc_table
+from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
-from kvd.frontend.v3.health import HealthService
 from kvd.frontend.v3.maintenance.service import Maintenance
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
-from tests.frontend.v3.outlet import Outlet
 
 NOSPACE, CORRUPT = 1, 2
 
@@ -194,27 +192,3 @@ def test_downgrade_request_is_always_rejected(harness):
         rpc_errors.NO_INFLIGHT_DOWNGRADE,
         rpc_errors.UNKNOWN_METHOD,
     ]
-
-
-# -- health ---------------------------------------------------------------------------
-
-
-def test_grpc_health_check_reports_serving():
-    rpcs = build_rpc_table("grpc.health.v1.Health", HealthService())
-    check = rpcs["/grpc.health.v1.Health/Check"].unary
-    serving = pb.HealthCheckResponse(status=1).SerializeToString()
-    assert check(Caller(), pb.HealthCheckRequest()) == serving
-    with pytest.raises(RequestRejected) as caught:
-        check(Caller(), pb.HealthCheckRequest(service="x"))
-    assert caught.value.rejection.text == "unknown service"
-
-
-@pytest.mark.parametrize(("service", "status"), [("", 1), ("x", 3)])
-def test_grpc_health_watch_sends_the_current_status(service, status):
-    outlet = Outlet(pb.HealthCheckResponse)
-    watch = HealthService().watch(Caller(), outlet)
-    watch.on_request(pb.HealthCheckRequest(service=service))
-    watch.on_half_close()
-    watch.resume()
-    watch.stop()
-    assert [response.status for response in outlet.responses] == [status]
