@@ -456,8 +456,9 @@ bump-revision: auto
 # It does not change how kvd behaves
 reported-etcd-version: 3.5.33
 
-# replace a silent leader after about a third of election-timeout, and wait
-# longer after each such election; has no effect without pre-vote
+# deprecated: lower election-timeout and heartbeat-interval instead. Replace a
+# silent leader after about a third of election-timeout, and wait longer after
+# each such election; has no effect without pre-vote
 early-elections: false
 
 # make members added through this member voters immediately, as in etcd; by

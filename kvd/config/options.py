@@ -862,8 +862,9 @@ class Config:
     early_elections: bool = kvd_option(
         False,
         Boolean(),
-        "replace a silent leader after about a third of election-timeout, and wait "
-        "longer after each such election; has no effect without pre-vote",
+        "deprecated: lower election-timeout and heartbeat-interval instead. Replace a "
+        "silent leader after about a third of election-timeout, and wait longer after "
+        "each such election; has no effect without pre-vote",
     )
     join_as_voter: bool = kvd_option(
         False,

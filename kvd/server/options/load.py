@@ -129,6 +129,11 @@ def load(
         cross_option_problems(config, given, unreliable, proxy=proxy)
     )
     collector.warnings.extend(scheme_warnings(config))
+    if config.early_elections:
+        collector.warnings.append(
+            "option early-elections is deprecated; use election-timeout: 300 and "
+            "heartbeat-interval: 50 instead"
+        )
     if not proxy and "data-dir" not in unreliable and is_new(config.data_dir):
         first_start_problems = [*bootstrap_problems(config, given, unreliable)]
         former = _former_data_dir(given, environ, is_embedded=is_embedded)

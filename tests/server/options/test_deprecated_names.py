@@ -38,3 +38,12 @@ def test_deprecated_name_sets_the_option_and_warns(source, old, current):
 @pytest.mark.parametrize("old", DEPRECATED_NAMES)
 def test_etcd_environment_variable_does_not_set_a_deprecated_kvd_option(old):
     assert load_config(environ={f"ETCD_{variable(old)}": "4096"}).config == Config()
+
+
+def test_early_elections_still_works_and_warns_only_if_it_is_enabled():
+    result = load_config("early-elections: true")
+    assert result.config.early_elections
+    (warning,) = result.warnings
+    assert "deprecated; use election-timeout: 300 and heartbeat-interval: 50" in warning
+    assert load_config("early-elections: false").warnings == ()
+    assert not load_config("election-timeout: 300\nheartbeat-interval: 50").warnings
