@@ -109,14 +109,16 @@ class DiskHealth:
 
     def _set_stalled(self, is_stalled: bool) -> None:
         is_full = self._driver.is_wal_full or self._disk_space.is_dropping_entries
-        stall, until = UnavailableReason.DISK_STALLED, "the write to the WAL completes"
+        stall = UnavailableReason.DISK_STALLED
+        message = "rejecting requests until the write to the WAL completes"
         if is_full:
-            stall, until = UnavailableReason.FULL_DISK_STALLED, "disk space is freed"
+            stall = UnavailableReason.FULL_DISK_STALLED
+            message = "rejecting requests until disk space is freed"
         was_stalled = self.stall is not None
         self.stall = stall if is_stalled else None
         if is_stalled != was_stalled:
             if is_stalled:
-                _log.error("rejecting requests until {until}", until=until)
+                _log.error(message)
             self._on_stall_changed()
 
     def _check_snapshot_space(self, now: float) -> bool:
