@@ -406,6 +406,18 @@ def test_start_that_meets_a_hidden_quota_makes_space_for_the_next_attempt():
 EDQUOT = OSError(errno.EDQUOT, "Disk quota exceeded")
 
 
+def test_obsolete_files_that_are_too_costly_to_delete_now_are_deleted_later():
+    machine = with_obsolete_files()
+    machine.disk.capacity = machine.disk.used
+    machine.disk.failing = {"remove": EDQUOT}
+    assert free_bytes(machine) == 0
+    machine.disk.failing = {}
+    assert free_bytes(machine) > 0
+    machine.disk.capacity = machine.disk.used
+    machine.disk.failing = {"remove": EIO}
+    storage_error_of(machine, machine.persistence.enforce_budget(0))
+
+
 @pytest.mark.parametrize("call", ["append", "allocate"])
 def test_start_waits_if_the_disk_is_too_full_to_undo_a_write(call):
     machine = started(ahead_bytes=100)

@@ -164,7 +164,8 @@ def test_recovery_that_cannot_delete_a_segment_closes_the_wal():
     machine.disk.failing["remove"] = ENOSPC
     with pytest.raises(DiskFull):
         machine.recover()
-    assert machine.disk.calls[-1] == ("close", machine.segments()[-1])
+    calls = [call for call in machine.disk.calls if call[0] != "remove failed"]
+    assert calls[-1] == ("close", machine.segments()[-1])
 
 
 @pytest.mark.parametrize("full", [f"{DATA_DIR}/member", "/log"])
