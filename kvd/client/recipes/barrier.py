@@ -191,7 +191,7 @@ class DoubleBarrier(RecipeWithLeasedKeys):
         :raises kvd.client.ClientError: an error that cannot be retried, such as a
             denied permission or a closed client.
         """
-        return Deferred.fromCoroutine(self._retry_with_new_keys(self._join_and_wait))
+        return self._retry_with_new_keys(self._join_and_wait)
 
     @property
     def _present(self) -> str:

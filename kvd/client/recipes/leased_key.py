@@ -11,6 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.client import v3
 from kvd.client.errors import ClientError, NoResponse, RequestRejected
+from kvd.client.local_queue import LocalQueue, Waiter
 from kvd.client.ownership import run_shielded
 from kvd.client.recipes.keys import require_v3_client
 from kvd.client.renewal import KeyRenewal, TtlSettings
@@ -186,11 +187,22 @@ class RecipeWithLeasedKeys:
         """
         return self._client.retries.when_released()
 
-    async def _retry_with_new_keys(
+    @property
+    def _local_queue(self) -> LocalQueue:
+        return self._client.local_queue(self._path)
+
+    def _in_turn(
+        self, wait: Callable[[Waiter], Awaitable[T]], group: str = ""
+    ) -> Deferred[T]:
+        """Call ``wait`` once the client has few enough other waiters for the path."""
+        return self._local_queue.run(wait, group)
+
+    def _retry_with_new_keys(
         self, attempt: Callable[[LeasedKey], Awaitable[T]]
-    ) -> T:
+    ) -> Deferred[T]:
         """Repeat ``attempt`` with a new key, through outages and lost keys."""
-        return await self._client.retries.until_response(
+        retrying = self._client.retries.until_response(
             lambda: attempt_with_key(self._client, self._ttl_settings, attempt),
             retry_if=is_transient,
         )
+        return Deferred.fromCoroutine(retrying)

@@ -20,6 +20,7 @@ from twisted.logger import Logger
 
 from kvd.client import v3
 from kvd.client.errors import ClientError
+from kvd.client.local_queue import Waiter
 from kvd.client.ownership import Held
 from kvd.client.recipes.keys import (
     describe_process,
@@ -29,7 +30,6 @@ from kvd.client.recipes.keys import (
     wait_for_change,
 )
 from kvd.client.recipes.leased_key import KeyLost, LeasedKey, RecipeWithLeasedKeys
-from kvd.client.timeouts import report_contention
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -148,7 +148,8 @@ class FairLock(RecipeWithLeasedKeys):
         """
         List the holders and then the waiters, in arrival order.
 
-        A client that has crashed is listed until its TTL expires.
+        A client that has crashed is listed until its TTL expires. Waiters that are
+        still queued within their client are not listed.
 
         :raises kvd.client.NoResponse: no member responded.
         """
@@ -170,10 +171,17 @@ class FairLock(RecipeWithLeasedKeys):
         :param value: the value of this contender's key, for other clients to read.
         :param waits: if False, fail with ``_LockBusy`` instead of waiting.
         """
-        attempt = partial(self._join_and_wait, value, waits)
-        return Deferred.fromCoroutine(self._retry_with_new_keys(attempt))
 
-    async def _join_and_wait(self, value: str, waits: bool, key: LeasedKey) -> Held:
+        def contend(waiter: Waiter | None) -> Deferred[Held]:
+            return self._retry_with_new_keys(
+                partial(self._join_and_wait, value, waiter)
+            )
+
+        return self._in_turn(contend, self._group.prefix) if waits else contend(None)
+
+    async def _join_and_wait(
+        self, value: str, waiter: Waiter | None, key: LeasedKey
+    ) -> Held:
         name = f"{self._path}/{self._group.prefix}{key.lease_id:x}"
         put = v3.Put(name, value, lease=key.lease_id)
         oldest = v3.Get(self._contenders, sort="oldest", limit=1)
@@ -181,16 +189,19 @@ class FairLock(RecipeWithLeasedKeys):
         if not done.succeeded:
             raise KeyLost(f"another client has created the key {name!r}")
         key.keep(name, done.revision)
+        if waiter is not None:
+            self._local_queue.record_joined(waiter)
         holder = done.results[-1][0]
         must_wait = holder.create_revision != key.revision
         if must_wait and self._group != _EXCLUSIVE:
             blockers, _ = await while_key_is_held(key, self._read_blockers(key))
             must_wait = bool(blockers)
         if must_wait:
-            self._report_key_ahead(holder)
-            if not waits:
+            reason = self._describe_key_ahead(holder)
+            if waiter is None:
                 raise _LockBusy
-            await while_key_is_held(key, self._wait_for_turn(key, holder))
+            self._local_queue.report_contention(waiter, reason)
+            await while_key_is_held(key, self._wait_for_turn(waiter, key, holder))
         key.raise_if_lost()
         return Held(key, key.revision)
 
@@ -198,7 +209,9 @@ class FairLock(RecipeWithLeasedKeys):
         """Send the transaction that creates this contender's key."""
         return await key.write(txn)
 
-    async def _wait_for_turn(self, key: LeasedKey, holder: v3.KeyValue) -> None:
+    async def _wait_for_turn(
+        self, waiter: Waiter, key: LeasedKey, holder: v3.KeyValue
+    ) -> None:
         """Wait until no older key keeps this contender from holding the lock."""
         while True:
             blockers, revision = await self._read_blockers(key)
@@ -206,7 +219,8 @@ class FairLock(RecipeWithLeasedKeys):
                 return
             nearest = blockers[0]
             if not nearest.lease and nearest != holder:
-                self._report_key_ahead(nearest)
+                reason = self._describe_key_ahead(nearest)
+                self._local_queue.report_contention(waiter, reason)
             watched = self._contenders if blockers[1:] else nearest.key
             frees = partial(_deletes_any, {kv.key for kv in blockers})
             await wait_for_change(self._client, watched, revision, frees)
@@ -230,8 +244,8 @@ class FairLock(RecipeWithLeasedKeys):
                 return list(listing), own.revision
         return [], own.revision
 
-    def _report_key_ahead(self, kv: v3.KeyValue) -> None:
-        """Report what this contender waits for, and warn if that will never expire."""
+    def _describe_key_ahead(self, kv: v3.KeyValue) -> str:
+        """Return what this contender waits for, and warn if that will never expire."""
         reason = f"another client holds the lock {self._path!r} as {kv.name!r}"
         if not kv.lease:
             reason = (
@@ -239,7 +253,7 @@ class FairLock(RecipeWithLeasedKeys):
                 "which never expires; use a path that has no other keys below it"
             )
             _log.warn("cannot acquire: {reason}", reason=reason)
-        report_contention(reason)
+        return reason
 
 
 class Lock(FairLock):
@@ -257,7 +271,8 @@ class Lock(FairLock):
       suspended holder cannot be notified in time, so a protected resource should also
       check the token.
     * Contenders acquire the lock in arrival order. One that crashes is skipped ``ttl``
-      seconds after its last renewal.
+      seconds after its last renewal. A client has at most 16 waiters for a path in the
+      cluster. It queues the rest itself, and other clients can overtake those.
 
     ::
 

@@ -24,6 +24,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.client import v3
 from kvd.client.errors import ClientError, RequestRejected, Unacknowledged
+from kvd.client.local_queue import Waiter
 from kvd.client.ownership import Held
 from kvd.client.recipes.keys import (
     describe_process,
@@ -258,7 +259,7 @@ class Queue(RecipeWithLeasedKeys):
         :raises kvd.client.ClientError: an error that cannot be retried, such as a
             denied permission or a closed client.
         """
-        return Deferred.fromCoroutine(self._wait_for_item_and_claim())
+        return self._in_turn(self._wait_for_item_and_claim)
 
     def size(self) -> Deferred[int]:
         """Count the unfinished items, claimed or not. Failed items do not count."""
@@ -357,13 +358,15 @@ class Queue(RecipeWithLeasedKeys):
 
     # -- Workers -----------------------------------------------------------------------
 
-    async def _wait_for_item_and_claim(self) -> Claim:
+    async def _wait_for_item_and_claim(self, waiter: Waiter) -> Claim:
         while True:
             names, revision = await self._find_unclaimed_items()
             if not names:
-                report_contention(f"the queue {self._path!r} has no unclaimed item")
+                reason = f"the queue {self._path!r} has no unclaimed item"
+                self._local_queue.report_contention(waiter, reason)
                 keys = v3.prefix(f"{self._path}/")
                 await wait_for_change(self._client, keys, revision, self._offers_item)
+                waiter.reason = ""
             elif claim := await self._retry_with_new_keys(partial(self._claim, names)):
                 return claim
             else:

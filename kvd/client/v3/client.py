@@ -8,12 +8,14 @@ import re
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.client.cluster_client import ClusterClient
 from kvd.client.errors import BadResponse, CompareFailed
+from kvd.client.local_queue import LocalQueue
 from kvd.client.retries import Backoff
 from kvd.client.v3.gateway import GatewayClient, Message
 from kvd.client.v3.lease import Lease, LeasePool, grant_lease, put_with_ttl
@@ -97,6 +99,15 @@ class Client(ClusterClient):
 
         :meta private:
         """
+        self._local_queues = WeakValueDictionary[str, LocalQueue]()
+
+    def local_queue(self, path: str) -> LocalQueue:
+        """
+        Return the queue of this client's waiters for a recipe's path.
+
+        :meta private:
+        """
+        return self._local_queues.setdefault(path, LocalQueue(self.clock))
 
     # -- keys --------------------------------------------------------------------------
 

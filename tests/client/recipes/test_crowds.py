@@ -1,0 +1,108 @@
+"""Tests that a client keeps most of its waiters for one path out of the cluster."""
+
+import gc
+
+import pytest
+from twisted.internet.defer import Deferred, gatherResults
+
+from kvd.client import Closed, Limits
+from kvd.client.recipes import Election, Lock, Queue, ReadLock, Semaphore, WriteLock
+from tests.client.recipes.wire import cancel, is_waiting
+
+WAITS = {
+    "lock": lambda client: Lock(client, "/l").acquire(),
+    "reader": lambda client: ReadLock(client, "/l").acquire(),
+    "semaphore": lambda client: Semaphore(client, "/l", 3).acquire(),
+    "election": lambda client: Election(client, "/l").campaign("ann"),
+}
+
+
+@pytest.fixture
+def blocker(run, other):
+    return run(Lock(other, "/l").acquire())
+
+
+def start(member, wait, client, count):
+    waits = [wait(client) for _ in range(count)]
+    for pending in waits:
+        is_waiting(member, pending, 0)
+    member.advance(0.1)
+    return waits
+
+
+@pytest.mark.parametrize("wait", WAITS.values(), ids=WAITS)
+def test_crowd_has_16_keys_and_all_are_served(
+    member, run, client, store, blocker, wait
+):
+    waits = start(member, wait, client, 24)
+    assert len(store.values("/l/")) == 1 + 16
+    blocker.release()
+    run(gatherResults([it.addCallback(lambda held: held.release()) for it in waits]))
+    assert store.values("/l/") == {}
+    gc.collect(0)
+    assert not client._local_queues
+
+
+def test_crowd_of_queue_workers_needs_16_watches(member, run):
+    queue = Queue(member.v3_client(limits=Limits(watches_max=16)), "/q")
+    takes = start(member, Queue.take, queue, 20)
+    run(gatherResults([queue.put(str(number)) for number in range(20)]))
+    assert len({claim.item.text for claim in run(gatherResults(takes))}) == 20
+
+
+def test_holders_and_other_paths_do_not_count(member, run, client, blocker):
+    start(member, WAITS["lock"], client, 17)
+    run(gatherResults([Semaphore(client, "/s", 20).acquire() for _ in range(20)]), 1)
+
+
+def test_try_acquire_does_not_wait_behind_a_crowd(member, run, client, blocker):
+    start(member, WAITS["lock"], client, 17)
+    assert run(Lock(client, "/l").try_acquire(), 1) is None
+
+
+@pytest.mark.parametrize("readers_ahead", [0, 15, 20])
+def test_writer_is_not_overtaken_by_later_readers_of_its_client(
+    run, client, blocker, readers_ahead
+):
+    # The readers find idle leases, whereas the writer must wait for a new one.
+    idle = run(gatherResults([ReadLock(client, "/i").acquire() for _ in range(22)]))
+    run(gatherResults([held.release() for held in idle]))
+    kinds, order = "r" * readers_ahead + "w" + "r" * 5, []
+
+    async def hold(kind):
+        lock = ReadLock(client, "/l") if kind == "r" else WriteLock(client, "/l", ttl=9)
+        async with lock:
+            order.append(kind)
+
+    holding = [Deferred.fromCoroutine(hold(kind)) for kind in kinds]
+    blocker.release()
+    run(gatherResults(holding))
+    assert "".join(order) == kinds
+
+
+@pytest.mark.parametrize("timeout", [0, 0.5])
+@pytest.mark.parametrize("settle", [False, True], ids=["joining", "blocked"])
+def test_queued_waiter_times_out_as_busy(member, run, client, blocker, timeout, settle):
+    for _ in range(16):
+        WAITS["lock"](client).addErrback(lambda failure: failure.trap(Closed))
+    if settle:
+        member.advance(0.1)
+    late = client.timeouts.limit_wait(Lock(client, "/l").acquire, timeout, writes=False)
+    with pytest.raises(TimeoutError, match=blocker.key):
+        run(late, 1)
+
+
+def test_crowd_of_readers_that_try_once_all_succeed(run, client):
+    acquire, limit = ReadLock(client, "/l").acquire, client.timeouts.limit_wait
+    run(gatherResults([limit(acquire, 0, writes=False) for _ in range(20)]))
+
+
+def test_canceling_a_crowd_sends_nothing_for_queued_waiters(
+    member, client, wire, store, blocker
+):
+    waits = start(member, WAITS["lock"], client, 100)
+    wire.reset()
+    for pending in waits:
+        cancel(pending)
+    member.advance(1)
+    assert (len(wire.methods), list(store.values("/l/"))) == (16, [blocker.key])
