@@ -204,6 +204,14 @@ class Ownership:
         self.end("released by this client")
         return run_shielded(self._renewal.stop_and_remove())
 
+    def withdraw(self) -> Deferred[None]:
+        """
+        Release what was acquired for a caller that gave up before it received it.
+
+        :meta private:
+        """
+        return self.release()
+
     def end(self, why: str) -> None:
         """
         Mark the lock, claim or lease as no longer held, and fire :meth:`when_lost`.

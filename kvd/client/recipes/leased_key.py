@@ -42,6 +42,7 @@ class LeasedKey(KeyRenewal):
 
     :ivar lease_id: the lease, or 0 if this object does not own one.
     :ivar revision: the revision at which the key was written.
+    :ivar undo: reverts the owner's other writes, just before the key is removed.
     """
 
     _missing_reason = "the key expired or was deleted"
@@ -49,6 +50,7 @@ class LeasedKey(KeyRenewal):
     _client: v3.Client
     lease_id: int = attrs.field(default=0, init=False)
     revision: int = attrs.field(default=0, init=False)
+    undo: v3.Txn | None = attrs.field(default=None, init=False)
     _is_recyclable: bool = attrs.field(default=True, init=False)
 
     @property
@@ -115,6 +117,11 @@ class LeasedKey(KeyRenewal):
             self.recycle_lease()
         elif self.lease_id and self._is_recyclable:
             client = self._client.with_options(**options)
+            if (undo := self.undo) is not None:
+                with suppress(RequestRejected):
+                    when = [self.is_unchanged, *undo.when]
+                    await client.txn(when=when, then=undo.then, idempotent=True)
+                self.undo = None
             with suppress(RequestRejected):
                 # The condition keeps a delayed request from deleting a later key that
                 # has the same lease, and therefore the same name.

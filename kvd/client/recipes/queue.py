@@ -23,7 +23,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.client import v3
-from kvd.client.errors import ClientError, RequestRejected, Unacknowledged
+from kvd.client.errors import ClientError, NoResponse, RequestRejected, Unacknowledged
 from kvd.client.local_queue import Waiter
 from kvd.client.ownership import Held
 from kvd.client.recipes.keys import (
@@ -133,6 +133,10 @@ class Claim(Held):
     _client: v3.Client
     # The condition that no other worker has recorded an attempt in the item since.
     _is_latest_attempt: v3.Compare
+    # Restores the item to its state before this attempt was recorded.
+    _undo: v3.Txn | None
+    # The number of this claim's requests that may have removed the item.
+    _removals: int = attrs.field(default=0, init=False)
 
     def done(self) -> Deferred[None]:
         """
@@ -141,7 +145,7 @@ class Claim(Held):
         The request is retried while the claim is held. If the claim is already lost, it
         is tried once.
 
-        :raises ClaimLost: another worker has claimed the item.
+        :raises ClaimLost: another worker has claimed or finished the item.
         :raises kvd.client.OutcomeUnknown: the claim was lost, and the item may be
             delivered again.
         :raises kvd.client.NoResponse: the claim was lost, and the item will be
@@ -149,24 +153,47 @@ class Claim(Held):
         """
         return Deferred.fromCoroutine(self._complete_item())
 
-    async def _complete_item(self) -> None:
+    def withdraw(self) -> Deferred[None]:
+        """
+        Release the claim without using up one of the item's attempts.
+
+        :meta private:
+        """
+        self._renewal.undo = self._undo
+        return self.release()
+
+    async def _send_removal(self) -> v3.TxnResult:
         key, item_key = self._renewal, self._is_latest_attempt.keys
-        remove = partial(
-            self._client.txn,
-            when=[self._is_latest_attempt],
-            then=[
-                v3.Delete(item_key),
-                v3.Txn(when=[key.is_unchanged], then=[v3.Delete(key.key)]),
-            ],
-            otherwise=[v3.Get(item_key, count_only=True)],
-            idempotent=True,
-        )
+        self._removals += 1
+        try:
+            # This is not marked as idempotent, so that each attempt is counted.
+            done = await self._client.txn(
+                when=[self._is_latest_attempt],
+                then=[
+                    v3.Delete(item_key),
+                    v3.Txn(when=[key.is_unchanged], then=[v3.Delete(key.key)]),
+                ],
+                otherwise=[v3.Get(item_key, count_only=True), v3.Get(key.key)],
+            )
+        except (NoResponse, RequestRejected):
+            self._removals -= 1
+            raise
+        self._removals -= not done.succeeded
+        return done
+
+    def _has_successor(self, item: v3.Listing, claims: v3.Listing) -> bool:
+        """Return True if another worker is the reason why the removal failed."""
+        is_own = [kv.mod_revision for kv in claims] == [self.token]
+        return bool(item.count) or not (is_own or self._removals)
+
+    async def _complete_item(self) -> None:
+        key = self._renewal
         try:
             done = await self._client.retries.until_response(
-                remove,
+                self._send_removal,
                 retry_if=lambda error: is_no_response_error(error) and self.is_held,
             )
-            if not done and done.results[0].count:
+            if not done and self._has_successor(*done.results):
                 self.end("another client claimed the queue item")
                 raise ClaimLost(
                     "the claim was lost and another client has claimed the item"
@@ -464,7 +491,7 @@ class Queue(RecipeWithLeasedKeys):
         Count the attempt in a claimed item, or move the item to the failed ones.
 
         The write also keeps a previous worker, whose claim has expired, from removing
-        the item.
+        the item. It is undone if the claim is removed before a worker receives it.
 
         :raises KeyLost: the claim was lost.
         """
@@ -479,6 +506,9 @@ class Queue(RecipeWithLeasedKeys):
             if has_failed:
                 failed = v3.Put(self._key("failed", name), item.value)
                 writes = [failed, v3.Delete(item.key)]
+            else:
+                exists = v3.Compare(item.key, "version", ">", 0)
+                key.undo = v3.Txn(when=[exists], then=[v3.Put(item.key, item.value)])
             send = partial(
                 self._client.txn,
                 when=[key.is_unchanged, v3.unchanged(item)],
@@ -511,4 +541,5 @@ class Queue(RecipeWithLeasedKeys):
                 return None
             is_latest = v3.Compare(item.key, "mod_revision", "=", revision)
             break
-        return Claim(key, key.revision, after.item(name), self._client, is_latest)
+        undo, key.undo = key.undo, None
+        return Claim(key, key.revision, after.item(name), self._client, is_latest, undo)

@@ -384,17 +384,37 @@ def test_worker_suspended_during_its_claim_does_not_use_that_claim(
     assert run(taking).token > token
 
 
-@pytest.mark.parametrize("step", range(4))
-def test_take_canceled_at_any_step_leaves_no_claim(
-    member, run, queue, rival, store, wire, step
+@pytest.mark.parametrize(
+    ("fault", "step"),
+    [*(("pause", step) for step in range(4)), *((fault, 3) for fault in LOSSES)],
+)
+def test_take_canceled_at_any_step_leaves_no_claim_and_uses_no_attempt(
+    member, run, queue, rival, store, wire, fault, step
 ):
-    run(rival.put("sweep"))
-    wire.plan("pause", skip=step)
+    name = run(rival.put("sweep"))
+    wire.plan(fault, skip=step)
     taking = queue.take()
     member.settle()
     cancel(taking)
     run(queue.withdrawn())
-    assert store.values("/q/claims/") == {}
+    wire.deliver_late_requests()
+    assert store.values("/q/") == {f"/q/items/{name}": "0 0 - sweep"}
+
+
+def test_withdrawn_claim_wakes_another_worker_for_the_first_attempt(
+    member, run, claim, rival
+):
+    taking = rival.take()
+    assert is_waiting(member, taking)
+    run(claim.withdraw())
+    assert run(taking, 1).item.attempts == 1
+
+
+def test_withdrawing_a_lost_claim_does_not_change_the_item(run, claim, rival, store):
+    store.delete(claim.key)
+    second = run(rival.take())
+    run(claim.withdraw())
+    run(second.done())
 
 
 @pytest.mark.parametrize(
@@ -444,6 +464,30 @@ def test_done_raises_claim_lost_if_another_worker_has_claimed_the_item(
     assert not claim.is_held
     assert len(store.values("/q/")) == 2
     run(second.done())
+
+
+def test_done_raises_claim_lost_if_another_worker_has_finished_the_item(
+    run, claim, rival, store
+):
+    store.delete(claim.key)
+    drain(run, rival, 1)
+    for _ in range(2):
+        with pytest.raises(ClaimLost):
+            run(claim.done())
+
+
+@pytest.mark.parametrize("fault", [None, *LOSSES])
+def test_done_can_be_repeated(run, claim, store, wire, fault):
+    wire.plan(fault)
+    run(claim.done())
+    run(claim.done())
+    assert store.values("/q/") == {}
+
+
+def test_done_succeeds_if_the_item_was_deleted_during_the_claim(run, claim, store):
+    store.delete(prefix("/q/items/"))
+    run(claim.done())
+    assert store.values("/q/") == {}
 
 
 def test_done_succeeds_after_the_claim_expired_if_nobody_took_the_item(
