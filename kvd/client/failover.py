@@ -34,7 +34,7 @@ from kvd.client.http_transport import (
 )
 from kvd.client.limits import Limits
 from kvd.client.ownership import Semaphore, with_cleanup
-from kvd.net.client_core import Verdict, backoff_seconds
+from kvd.net.client_core import Verdict, backoff_seconds, is_foreign
 from kvd.net.http_client import (
     RequestNotSentError,
     ResponseLostError,
@@ -64,6 +64,7 @@ class Failover:
         overloaded (429)          back off and retry, then next endpoint
         no or partial response    next endpoint   OutcomeUnknown
         status 500 or higher      next endpoint   OutcomeUnknown
+        not from a member         next endpoint   next endpoint
         response too large        BadResponse     BadResponse
         any other response        returned        returned
 
@@ -85,6 +86,8 @@ class Failover:
     # of these failures occurred.
     _failures: dict[str, Attempt] = attrs.field(factory=dict, init=False)
     _failing_since_seconds: float = attrs.field(default=inf, init=False)
+    # The endpoints at which something other than a member has responded since then.
+    _foreign: set[str] = attrs.field(factory=set, init=False)
     _long_polls: set[Deferred[RawResponse]] = attrs.field(factory=set, init=False)
     closed: bool = attrs.field(default=False, init=False)
     highest_revision: int = attrs.field(default=0, init=False)
@@ -103,6 +106,7 @@ class Failover:
     def record_response(self) -> None:
         """Record that a member has served a request or a watch."""
         self._failures.clear()
+        self._foreign.clear()
         self._failing_since_seconds = inf
 
     def record_seen_revision(self, revision: int) -> None:
@@ -175,7 +179,7 @@ class Failover:
         attempts: dict[Attempt, None] = {}  # a dict used as an ordered set
         overloaded: set[str] = set()
         may_be_applied = False
-        may_move = len(self.endpoints.in_retry_order) > 1 and (
+        may_move = has_choice = len(self.endpoints.in_retry_order) > 1 and (
             request.long_poll or not only
         )
         rejections, deadline = 0, inf
@@ -183,7 +187,9 @@ class Failover:
             endpoint = untried.pop(0)
             if endpoint in overloaded:
                 continue
-            verdict, outcome = await self._attempt(endpoint, request, may_move=may_move)
+            verdict, outcome = await self._attempt(
+                endpoint, request, has_choice=has_choice, may_move=may_move
+            )
             if isinstance(outcome, RawResponse):
                 # An earlier attempt at this write may have been applied, so an error
                 # response to the retry leaves the write's outcome unknown.
@@ -228,11 +234,12 @@ class Failover:
         return self.closed or await self._detector.wait_for_leader(seconds)
 
     async def _attempt(
-        self, endpoint: str, request: ClientRequest, *, may_move: bool
+        self, endpoint: str, request: ClientRequest, *, has_choice: bool, may_move: bool
     ) -> tuple[Verdict, RawResponse | Attempt]:
         """
         Try one endpoint. Return the verdict, and a final response or the failure.
 
+        :param has_choice: True if the request could also be sent to another endpoint.
         :param may_move: True to give up early if the member has failed.
         """
         start_seconds = self._clock.seconds()
@@ -254,10 +261,11 @@ class Failover:
             verdict, problem = Verdict.UNKNOWN, str(error)
         else:
             verdict = response.verdict
-            if verdict is Verdict.FINAL:
-                self.record_response()
-            if response.status < 300 and request.needs_leader:
-                self._detector.record_served(endpoint)
+            if has_choice and self._is_at_wrong_address(request, response):
+                is_error = response.status >= 300
+                verdict = Verdict.NOT_APPLIED if is_error else Verdict.UNKNOWN
+            elif verdict is Verdict.FINAL:
+                self._record_final_response(request, response)
             if verdict is Verdict.FINAL or response.status in request.final:
                 self.endpoints.mark_responsive(endpoint)
                 self.record_seen_revision(parse_etcd_index(response))
@@ -267,6 +275,28 @@ class Failover:
         if verdict is not Verdict.NO_LEADER or request.long_poll:
             self.endpoints.mark_failed(endpoint)
         return verdict, self._record_failure(endpoint, problem)
+
+    def _record_final_response(
+        self, request: ClientRequest, response: RawResponse
+    ) -> None:
+        self.record_response()
+        if response.status < 300 and request.needs_leader:
+            self._detector.record_served(response.endpoint)
+
+    def _is_at_wrong_address(
+        self, request: ClientRequest, response: RawResponse
+    ) -> bool:
+        """
+        Return True if a response is not from a member, but another endpoint's may be.
+
+        If all endpoints respond like that, a proxy's denial is the request's result.
+        """
+        if not is_foreign(
+            request.target, response.status, response.headers, response.body
+        ):
+            return False
+        self._foreign.add(response.endpoint)
+        return not self._foreign.issuperset(self.endpoints.in_retry_order)
 
     def _record_failure(self, endpoint: str, problem: str) -> Attempt:
         if not self._failures:

@@ -23,7 +23,7 @@ from kvd.client.http_transport import ClientRequest, HttpTransport, RawResponse
 from kvd.client.limits import Limits
 from kvd.client.ownership import Waiters, with_cleanup
 from kvd.errors import KvdError
-from kvd.net.client_core import PROBE_TARGET, backoff_seconds
+from kvd.net.client_core import PROBE_TARGET, backoff_seconds, passes_probe
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
 
 ABANDONED: Final = "no response, while another member responds"
@@ -259,8 +259,13 @@ class FailureDetector:
     async def _send_probe(self, endpoint: str) -> None:
         has_passed = False
         with suppress(KvdError):
-            # A member that throttles or denies the probe is at least not silent.
-            has_passed = (await self._transport.send(endpoint, _PROBE)).status < 500
+            response = await self._transport.send(endpoint, _PROBE)
+            # An endpoint that throttles or denies the probe is not silent, which is a
+            # reason to stay there. It need not be a member, so it is no reason to move.
+            is_in_use = endpoint in (*self._busy, self._endpoints.in_retry_order[0])
+            has_passed = passes_probe(response.status, response.body) or (
+                is_in_use and response.status < 500
+            )
         if has_passed:
             self.record_served(endpoint)
         self._results.pop(endpoint).fire(has_passed)

@@ -33,6 +33,7 @@ PROBE_SECONDS: Final = 0.3
 CLIENT_PORT: Final = 2379
 """The port of an endpoint that is given without a scheme and a port."""
 
+_WRONG_ADDRESS_STATUSES: Final = frozenset({400, 401, 403, 404, 405, 410, 421})
 _URL_PATTERN: Final = re.compile(
     r"(?:(?P<scheme>[A-Za-z]++)://|//)?"
     r"(?P<host>[\w.~-]*+|\[[0-9a-fA-F:.]+(?:%[\w.~-]+)?\])"
@@ -278,6 +279,28 @@ def classify_response(status: int, body: bytes, retry_after: str = "") -> Verdic
     if status >= 500 and _NO_LEADER in body:
         return Verdict.NO_LEADER
     return Verdict.FINAL if status < 500 else Verdict.UNKNOWN
+
+
+def is_foreign(
+    target: str, status: int, headers: Mapping[str, str], body: bytes
+) -> bool:
+    """
+    Return whether a response seems to come from a web server instead of a member.
+
+    :param headers: the response's headers by lowercase name.
+    """
+    if status < 300:
+        return headers.get("content-type", "").startswith("text/html")
+    if status >= 400 and status not in _WRONG_ADDRESS_STATUSES:
+        return False
+    if target.startswith("/v3/"):
+        return not parse_error(body)[1]
+    return "x-etcd-cluster-id" not in headers and b'"message"' not in body
+
+
+def passes_probe(status: int, body: bytes) -> bool:
+    """Return whether a response to :data:`PROBE_TARGET` is that of a healthy member."""
+    return status == 200 and b'"health"' in body
 
 
 def backoff_seconds(retries: int, retry_after: str = "") -> float:

@@ -8,9 +8,18 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.internet.error import ConnectingCancelledError
 
-from kvd.client import Closed, NoResponse, Unacknowledged
+from kvd.client import Closed, NoResponse, RequestRejected, Unacknowledged
 from kvd.testing import InMemoryCluster
-from tests.client.cluster import A, B, C, error_body, event, is_pending, result
+from tests.client.cluster import (
+    A,
+    B,
+    C,
+    FakeResponse,
+    error_body,
+    event,
+    is_pending,
+    result,
+)
 
 NO_LEADER = 500, error_body(300, "Raft Internal Error", "etcdserver: no leader")
 FAULTS = ["pause", "isolate"]
@@ -106,7 +115,7 @@ def test_without_a_quorum_local_reads_work_and_writes_wait_for_a_leader(members)
     within(cluster, 8, *writes)
 
 
-def serve_probes(cluster, seconds, latencies, status=200):
+def serve_probes(cluster, seconds, latencies, status=200, body=b'{"health":"true"}'):
     """Advance the clock, and respond to the probes of the endpoints with a latency."""
     for _ in range(round(seconds * 100)):
         known = len(cluster.probes)
@@ -114,7 +123,7 @@ def serve_probes(cluster, seconds, latencies, status=200):
         for probe in cluster.probes[known:]:
             if probe.endpoint in latencies:
                 delay = latencies[probe.endpoint]
-                cluster.clock.callLater(delay, probe.reply_with, status, {})
+                cluster.clock.callLater(delay, probe.reply_with, status, body)
 
 
 def test_sent_write_is_given_up_but_never_repeated(cluster):
@@ -176,6 +185,62 @@ def test_requests_that_wait_for_a_leader_share_their_probes(cluster):
     assert max(Counter(probe.endpoint for probe in cluster.probes).values()) < 15
     serve_probes(cluster, 0.6, {C: 0})
     assert cluster.endpoints[30:] == [C] * 30
+
+
+@pytest.mark.parametrize("status", [200, 301, 401, 403, 404])
+def test_web_server_does_not_win_a_race(cluster, status):
+    client = cluster.client()
+    written = client.set("/k", "v")
+    serve_probes(cluster, 5, {B: 0}, status, b"<html>")
+    assert (is_pending(written), client.endpoints[0]) == (True, A)
+
+
+def test_member_behind_a_proxy_that_denies_probes_is_retried_for_a_leader(cluster):
+    cluster.client().set("/k", "v")
+    cluster.last.reply_with(*NO_LEADER)
+    serve_probes(cluster, 0.5, {A: 0, B: 0, C: 0}, 403, b"")
+    assert len(cluster.requests) == 2
+
+
+@pytest.mark.parametrize("status", [301, 401, 403, 404])
+def test_write_passes_over_a_web_server(cluster, status):
+    client = cluster.client()
+    written = client.set("/k", "v")
+    cluster.last.reply_with(status, b"No")
+    cluster.last.reply_with(200, event())
+    assert (result(written).endpoint, client.endpoints) == (B, (B, C, A))
+
+
+def test_read_passes_over_a_site_that_serves_its_page_at_every_path(cluster):
+    read = cluster.client().get("/k")
+    page = FakeResponse(200, {"Content-Type": "text/html"})
+    cluster.last.outcome.callback(page)
+    page.end()
+    cluster.last.reply_with(200, event("get"))
+    assert result(read).endpoint == B
+
+
+def test_watch_passes_over_a_web_server(cluster):
+    cluster.client().watch("/k", after_index=4).next()
+    cluster.last.reply_with(404, b"No")
+    cluster.clock.advance(0.1)
+    assert cluster.endpoints == [A, B]
+
+
+def test_web_server_does_not_hide_an_outage(cluster):
+    written = cluster.client(A, B).set("/k", "v")
+    cluster.last.refuse()
+    cluster.last.reply_with(404, b"No")
+    with pytest.raises(NoResponse, match="404"):
+        result(written)
+
+
+def test_denial_by_all_endpoints_is_the_result(cluster):
+    written = cluster.client().set("/k", "v")
+    for _ in range(3):
+        cluster.last.reply_with(403, b"No")
+    with pytest.raises(RequestRejected, match="403"):
+        result(written)
 
 
 @pytest.mark.parametrize("error", [Closed, CancelledError])

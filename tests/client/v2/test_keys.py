@@ -206,7 +206,7 @@ def test_each_error_code_maps_to_its_exception_class(cluster, code, status, kind
 
 def test_non_etcd_error_response_raises_request_rejected(cluster):
     for status, body in ((421, b"not this host"), (301, b""), (404, b"[]")):
-        read = cluster.client().get("/k")
+        read = cluster.client(A).get("/k")
         cluster.last.reply_with(status, body)
         with pytest.raises(RequestRejected) as caught:
             result(read)

@@ -288,7 +288,8 @@ def test_error_includes_a_hint_when_the_grpc_gateway_cannot_be_used(
     gateway, status, text, hint
 ):
     pending = gateway.client().get("/k")
-    gateway.last.reply_with(status, text)
+    for _ in range(3):
+        gateway.last.reply_with(status, text)
     with pytest.raises(RequestRejected, match=hint):
         result(pending)
 

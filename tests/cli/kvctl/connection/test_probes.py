@@ -29,10 +29,12 @@ class Members:
             assert request.is_probe
             self.finished.wait()
             raise TimedOut(endpoint.url, "no response")
+        if endpoint.host.startswith("status"):
+            return EndpointResponse(endpoint.url, int(endpoint.host[-3:]), {}, b"OK")
         elected_at = {"healthy": 0, "electing": 3, "leaderless": 99}[endpoint.host]
         is_local = not (request.needs_leader or request.target.startswith("/health"))
         if is_local or self.clock.seconds() >= elected_at:
-            return EndpointResponse(endpoint.url, 200, {}, b"{}")
+            return EndpointResponse(endpoint.url, 200, {}, b'{"health":"true"}')
         body = b'{"message":"etcdserver: no leader","code":14}'
         return EndpointResponse(endpoint.url, 503, {}, body)
 
@@ -55,12 +57,17 @@ def members():
     fake.finished.set()
 
 
-@pytest.mark.parametrize("bad", ["silent", "leaderless"])
+@pytest.mark.parametrize("bad", ["silent", "leaderless", "status200", "status404"])
 def test_writes_avoid_a_bad_member_after_one_round_of_probes(members, bad):
     cluster = members.cluster(bad, "healthy")
     cluster.send(PUT, once=True)
     cluster.send(PUT, once=True)
     assert (members.requests, len(members.probes)) == (["healthy"] * 2, 2)
+
+
+def test_denied_probe_is_better_than_none(members):
+    endpoints = [*map(parse_endpoint, ["silent", "leaderless", "status401"])]
+    assert find_member(members, endpoints, 3600, True).host == "status401"
 
 
 def test_single_endpoint_is_not_probed(members):
