@@ -21,45 +21,21 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from functools import partial, wraps
-from typing import Any, Concatenate, Never, ParamSpec, Self, TypeVar, Unpack, cast
+from typing import Any, Never, Self, TypeVar, Unpack, cast
 
-from kvd.client import methods, proxies, recipes, v3
-from kvd.client.background import BackgroundCall
+from kvd.client import methods, proxies, v3
+from kvd.client.background import Acquisition, BackgroundCall
 from kvd.client.errors import Closed
-from kvd.client.proxies import WatchOptions
+from kvd.client.methods import F, WatchOptions
 from kvd.client.recipes.lock import check_decorated
 from kvd.client.v3.messages import Keys
 from kvd.client.validation import checked
 
-__all__ = [
-    "Client",
-    "Opening",
-    "Lease",
-    "Held",
-    "Stream",
-    "Watch",
-    "Election",
-    "Queue",
-    "Claim",
-    "Counter",
-    "Barrier",
-    "DoubleBarrier",
-    "Entered",
-    "ServiceRegistry",
-    "Registration",
-    "Instances",
-    "Config",
-    "Topic",
-    "Subscription",
-    "DurableSubscription",
-]
-
-P = ParamSpec("P")
 T = TypeVar("T")
-R = TypeVar("R", bound="_Resource[Any]")
+R = TypeVar("R", bound="_Resource")
 
 
 def _call_in_loop(
@@ -70,8 +46,8 @@ def _call_in_loop(
         loop.call_soon_threadsafe(function)
 
 
-async def _run_in_reactor_thread(call: BackgroundCall[T]) -> T:
-    """Await an operation in the reactor thread. Canceling the task abandons it."""
+def _notification(start: Callable[[Callable[[], object]], None]) -> Awaitable[None]:
+    """Call ``start`` with a function with which any thread completes the result."""
     loop = asyncio.get_running_loop()
     completed = loop.create_future()
 
@@ -79,44 +55,57 @@ async def _run_in_reactor_thread(call: BackgroundCall[T]) -> T:
         if not completed.done():
             completed.set_result(None)
 
+    start(partial(_call_in_loop, loop, wake_caller))
+    return completed
+
+
+async def _run_in_reactor_thread(call: BackgroundCall[T]) -> T:
+    """Await an operation in the reactor thread. Canceling the task abandons it."""
     try:
-        call.submit(partial(_call_in_loop, loop, wake_caller))
-        await completed
+        await _notification(call.submit)
+    except asyncio.CancelledError:
+        await _notification(call.abandon)
+        raise
     except BaseException:
         call.abandon()
         raise
     return call.result()
 
 
-def _wrap_call(
-    prepare: Callable[Concatenate[Any, P], BackgroundCall[T]],
-) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
-    """Make a method that prepares a call, and awaits it."""
+def _with_lock(prepare: methods.Again, function: F) -> F:
+    """Wrap an async function so that each call holds a lock."""
+    if prepare is None:
+        raise TypeError("only client.lock(path) can decorate a function")
+    check_decorated(function)
+    if not inspect.iscoroutinefunction(function):
+        raise TypeError("a plain function needs the Client from kvd.client.sync")
 
-    async def call(self: object, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await _run_in_reactor_thread(prepare(self, *args, **kwargs))
+    @wraps(function)
+    async def call_with_lock(*args: object, **kwargs: object) -> object:
+        async with Opening(prepare()):
+            return await function(*args, **kwargs)
 
-    return methods.as_method(call, prepare)
-
-
-def _wrap_acquisition(
-    kind: type[R], function: Callable[Concatenate[Any, P], proxies.Acquisition]
-) -> Callable[Concatenate[Any, P], Opening[R]]:
-    """Make a method that acquires a resource, and wraps it in the class ``kind``."""
-
-    def acquire(
-        self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs
-    ) -> Opening[R]:
-        acquisition = function(self._twisted_object, *args, **kwargs)
-        opening = Opening(self._prepare_acquisition(kind, acquisition))
-        if function in methods.LOCKS:
-            opening._again = partial(acquire, self, *args, **kwargs)  # noqa: SLF001
-        return opening
-
-    return methods.as_method(acquire, function, f"Opening[{kind.__name__}]")
+    return cast(F, call_with_lock)
 
 
-class _Resource(proxies.Resource[T]):
+class _Flavor(proxies.Flavor):
+    _module, _acquired = __name__, "Opening[{}]"
+
+    @staticmethod
+    def _wrap_call(prepare: Callable[..., BackgroundCall[T]]) -> Callable[..., object]:
+        async def call(*args: object, **kwargs: object) -> T:
+            return await _run_in_reactor_thread(prepare(*args, **kwargs))
+
+        return call
+
+    @staticmethod
+    def _wrap_acquisition(
+        prepare: Callable[..., Acquisition[Any]],
+    ) -> Callable[..., object]:
+        return lambda *args, **kwargs: Opening(prepare(*args, **kwargs))
+
+
+class _Resource(proxies.Resource[Any], _Flavor):
     async def __aenter__(self) -> Self:
         return self
 
@@ -133,11 +122,9 @@ class Opening(Coroutine[Any, Any, R]):
     it at the end of the block. ``await`` only acquires it.
     """
 
-    # Makes another Opening for the same lock. None if the resource is not a lock.
-    _again: Callable[[], Opening[R]] | None = None
-
-    def __init__(self, call: BackgroundCall[R]) -> None:
+    def __init__(self, call: Acquisition[R]) -> None:
         self._coroutine = _run_in_reactor_thread(call)
+        self._again = call.again
         self._is_used = False
 
     def __await__(self) -> Generator[Any, None, R]:
@@ -146,9 +133,7 @@ class Opening(Coroutine[Any, Any, R]):
         self._is_used = True
         return self._coroutine.__await__()
 
-    def __call__(
-        self, function: Callable[P, Coroutine[Any, Any, T]]
-    ) -> Callable[P, Coroutine[Any, Any, T]]:
+    def __call__(self, function: F) -> F:
         """
         Decorate an async function, so that each call holds the lock.
 
@@ -157,18 +142,7 @@ class Opening(Coroutine[Any, Any, R]):
         .. versionadded:: 2.1
         """
         self.close()
-        if (acquire := self._again) is None:
-            raise TypeError("only client.lock(path) can decorate a function")
-        check_decorated(function)
-        if not inspect.iscoroutinefunction(function):
-            raise TypeError("a plain function needs the Client from kvd.client.sync")
-
-        @wraps(function)
-        async def call_with_lock(*args: P.args, **kwargs: P.kwargs) -> T:
-            async with acquire():
-                return await function(*args, **kwargs)
-
-        return call_with_lock
+        return _with_lock(self._again, function)
 
     def acquire(self, *_: object, **__: object) -> Never:
         """Raise :exc:`TypeError` with the correct usage. Nothing is acquired."""
@@ -194,60 +168,24 @@ class Opening(Coroutine[Any, Any, R]):
         await self._resource.__aexit__(kind, *rest)
 
 
-@checked
-class Stream(proxies.BaseStream[T], _Resource[Any]):
-    """
-    An asynchronous iterator over changes, such as watch events, for one consumer.
-
-    It ends when it or its client is closed. Leaving ``async with`` closes it, and so
-    does dropping the last reference.
-    """
-
-    async def next(self, timeout: float | None = None) -> T:
-        """
-        Wait for the next item. No item is lost if the wait is canceled or times out.
-
-        :raises kvd.client.Closed: the stream or its client was closed.
-        """
-        return await _run_in_reactor_thread(self._prepare_next_item(timeout))
-
+class Stream(methods.Stream[T], _Resource):
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> T:
         try:
-            return await self.next()
+            return await cast(Awaitable[T], self.next())
         except Closed:
             raise StopAsyncIteration from None
 
 
-@checked
-class Watch(Stream[v3.Change]):
-    """A stream of changes to keys. Create one with :meth:`Client.watch`."""
-
-    async def start(self, timeout: float | None = None) -> int:
-        """Start receiving changes, and return the revision after which they begin."""
-        return await _run_in_reactor_thread(
-            self._prepare_wait(
-                lambda watch: cast(v3.Watch, watch).start_receiving(), timeout
-            )
-        )
-
+class Watch(methods.Watch, Stream[v3.Change]):
     async def __aenter__(self) -> Self:
-        await self.start()
+        await cast(Awaitable[int], self.start())
         return self
 
 
-@checked
-class Lease(proxies.BaseLease, _Resource[v3.Lease]):
-    """A lease that is renewed in the background. ``async with`` releases it."""
-
-    wait_lost = _wrap_call(methods.wait_lost)
-    release = _wrap_call(methods.revoke)
-
-
-@checked
-class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
+class Held(methods.Held, _Resource):
     """
     A lock or leadership that is renewed in the background until it is released.
 
@@ -255,19 +193,7 @@ class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
     by :func:`!asyncio.timeout`, and raises :class:`~kvd.client.LockLost`.
     """
 
-    wait_lost = _wrap_call(methods.wait_lost)
-    release = _wrap_call(methods.release)
-
     _scope: asyncio.Timeout | None = None
-
-    async def acquire(self, *args: Never, **kwargs: Never) -> bool:
-        """
-        Return True, because the lock is already held. Call :meth:`release` later.
-
-        :raises TypeError: arguments were given. The lock is released.
-        :raises RuntimeError: this acquisition has already been used.
-        """
-        return self._confirm_acquired(*args, *kwargs)
 
     async def __aenter__(self) -> Self:
         self._begin_with_block()
@@ -297,147 +223,33 @@ class Held(proxies.BaseHeldLock[Any], _Resource[Any]):
             self._scope.reschedule(0)
 
 
-class Claim(proxies.BaseClaim, Held):
-    """
-    A worker's claim on a queue item.
-
-    Releasing the claim before :meth:`done` puts the item back in the queue.
-    """
-
-    done = _wrap_call(methods.done)
-
-
 @checked
-class Entered(proxies.BaseEntered, Held):
-    """A client's participation in one round of a double barrier."""
-
-    leave = _wrap_call(methods.leave)
-
-
-@checked
-class Election(proxies.Recipe[recipes.Election]):
-    """A leader election. Create one with :meth:`Client.election`."""
-
-    leader = _wrap_call(methods.leader)
-    campaign = _wrap_acquisition(Held, methods.campaign)
-
+class Election(methods.Election, _Flavor):
     async def lead(
         self, name: str, work: Callable[[Held], Coroutine[Any, Any, T]]
     ) -> T:
         """
         Await ``work(held)`` while this candidate is the leader, and return its result.
 
-        If leadership is lost, the work is canceled. It restarts from the beginning when
-        the candidate is elected again. The candidacy ends when the work returns or
-        raises an exception, or when you cancel the task.
+        If leadership is lost, the work is canceled, and any result is discarded. It
+        restarts from the beginning when the candidate is elected again. The candidacy
+        ends when the work returns as the leader or raises an exception, or when you
+        cancel the task.
 
         :param name: the candidate's name, which observers see.
+        :raises kvd.client.Closed: the client was closed, which counts as a loss.
         """
         check_decorated(work)
-        while True:
-            held = await self.campaign(name)
-            with proxies.suppress_loss(held):
-                async with held:
-                    return await work(held)
 
-    def observe(self) -> Stream[recipes.Leader | None]:
-        """Return a stream of leaders, starting with the current one."""
-        return Stream(self._client_session, self._twisted_object.observe())
+        async def run(held: Held) -> T:
+            async with held:
+                return await work(held)
+
+        return await self._lead(name, _run_in_reactor_thread, run)
 
 
 @checked
-class Queue(proxies.Recipe[recipes.Queue]):
-    """An at-least-once work queue. Create one with :meth:`Client.queue`."""
-
-    put = _wrap_call(methods.put_item)
-    size = _wrap_call(methods.size)
-    items = _wrap_call(methods.items)
-    failed = _wrap_call(methods.failed)
-    discard = _wrap_call(methods.discard)
-    take = _wrap_acquisition(Claim, methods.take)
-
-
-class Counter(proxies.Recipe[recipes.Counter]):
-    """An atomic counter. Create one with :meth:`Client.counter`."""
-
-    value = _wrap_call(methods.value)
-    add = _wrap_call(methods.add)
-
-
-@checked
-class Barrier(proxies.Recipe[recipes.Barrier]):
-    """A barrier that processes wait at. Create one with :meth:`Client.barrier`."""
-
-    block = _wrap_call(methods.block)
-    release = _wrap_call(methods.unblock)
-    is_blocked = _wrap_call(methods.is_blocked)
-    wait = _wrap_call(methods.wait)
-
-
-@checked
-class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
-    """A reusable double barrier. Create one with :meth:`Client.double_barrier`."""
-
-    enter = _wrap_acquisition(Entered, methods.enter)
-
-
-@checked
-class Registration(proxies.BaseRegistration, _Resource[recipes.Registration]):
-    """Keeps a service instance registered. Leaving ``async with`` unregisters it."""
-
-    wait_registered = _wrap_call(methods.wait_registered)
-    stop = _wrap_call(methods.stop)
-    wait_lost = _wrap_call(methods.wait_lost)
-
-
-class Instances(proxies.BaseInstances, _Resource[Any]):
-    """A live list of a service's instances. ``async with`` closes it."""
-
-    def changes(self) -> Stream[tuple[recipes.Instance, ...]]:
-        """
-        Return a stream that yields the list of instances now and after each change.
-        """
-        return self._open_snapshot_stream(Stream, lambda instances: instances.now)
-
-
-@checked
-class ServiceRegistry(proxies.Recipe[recipes.ServiceRegistry]):
-    """A service registry. Create one with :meth:`Client.registry`."""
-
-    register = _wrap_acquisition(Registration, methods.register)
-    instances = _wrap_acquisition(Instances, methods.instances)
-
-
-class Config(proxies.BaseConfig[T], _Resource[Any]):
-    """A live, read-only mapping of settings. ``async with`` closes it."""
-
-    def changes(self) -> Stream[recipes.Settings[T]]:
-        """Return a stream that yields all settings now and after each change."""
-        return self._open_snapshot_stream(Stream, lambda config: config.settings)
-
-
-class Subscription(Stream[recipes.Delivery]):
-    """A stream of a topic's messages. Create one with :meth:`Topic.subscribe`."""
-
-
-class DurableSubscription(Subscription):
-    """A subscription with a saved position. Create one with :meth:`Topic.durable`."""
-
-    done = _wrap_call(methods.save_position)
-
-
-@checked
-class Topic(proxies.Recipe[recipes.Topic]):
-    """A publish/subscribe topic. Create one with :meth:`Client.topic`."""
-
-    publish = _wrap_call(methods.publish)
-    forget = _wrap_call(methods.forget)
-    subscribe = _wrap_acquisition(Subscription, methods.subscribe)
-    durable = _wrap_acquisition(DurableSubscription, methods.durable)
-
-
-@checked
-class Client(proxies.BaseClient):
+class Client(methods.Client, _Flavor):
     """
     An asyncio client, with the arguments and errors of :class:`kvd.client.v3.Client`.
 
@@ -445,51 +257,7 @@ class Client(proxies.BaseClient):
     process, it opens new connections. ``async with`` closes it.
     """
 
-    get = _wrap_call(methods.get)
-    range = _wrap_call(methods.read_range)
-    put = _wrap_call(methods.put)
-    delete = _wrap_call(methods.delete)
-    txn = _wrap_call(methods.txn)
-    compact = _wrap_call(methods.compact)
-    members = _wrap_call(methods.members)
-    call = _wrap_call(methods.call)
-    sync = _wrap_call(methods.sync)
-    close = _wrap_call(methods.close)
-    lease = _wrap_acquisition(Lease, methods.lease)
-    lock = _wrap_acquisition(Held, methods.lock)
-    read_lock = _wrap_acquisition(Held, methods.read_lock)
-    write_lock = _wrap_acquisition(Held, methods.write_lock)
-    semaphore = _wrap_acquisition(Held, methods.semaphore)
-    contenders = _wrap_call(methods.contenders)
-
-    election = methods.recipe_factory(Election, recipes.Election)
-    queue = methods.recipe_factory(Queue, recipes.Queue)
-    counter = methods.recipe_factory(Counter, recipes.Counter)
-    barrier = methods.recipe_factory(Barrier, recipes.Barrier)
-    double_barrier = methods.recipe_factory(DoubleBarrier, recipes.DoubleBarrier)
-    topic = methods.recipe_factory(Topic, recipes.Topic)
-    registry = methods.recipe_factory(ServiceRegistry, recipes.ServiceRegistry)
-
-    def locked(
-        self,
-        path: str,
-        *,
-        timeout: float | None = None,
-        ttl: int = 30,
-        margin_seconds: float | None = None,
-    ) -> Callable[
-        [Callable[P, Coroutine[Any, Any, T]]], Callable[P, Coroutine[Any, Any, T]]
-    ]:
-        """
-        Return a decorator that makes each call of a function hold a :meth:`lock`.
-
-        .. versionadded:: 2.1
-        """
-        opening = self.lock(
-            path, timeout=timeout, ttl=ttl, margin_seconds=margin_seconds
-        )
-        opening.close()
-        return opening.__call__
+    _with_lock = staticmethod(_with_lock)
 
     async def scan(
         self, keys: Keys, *, page: int = 1000, timeout: float | None = None
@@ -509,26 +277,12 @@ class Client(proxies.BaseClient):
         """
         return Watch(self._client_session, self._twisted_object.watch(keys, **options))
 
-    def config(
-        self,
-        path: str,
-        decode: Callable[[str], T],
-        *,
-        defaults: Mapping[str, T] | None = None,
-        validate: Callable[[str, T], object] | None = None,
-        timeout: float | None = None,
-    ) -> Opening[Config[T]]:
-        """
-        Load settings and track them; see :class:`~kvd.client.recipes.ConfigWatcher`.
-
-        :param decode: converts a value, as ``str`` or ``json.loads`` does. This and
-            ``validate`` run in the client's thread, and must not block.
-        """
-        options = {"decode": decode, "defaults": defaults, "validate": validate}
-        return Opening(self._prepare_config_watch(Config, path, timeout, **options))
-
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self.close()
+        await cast(Awaitable[None], self.close())
+
+
+__all__ = methods.define_classes(globals(), _Flavor, _Resource)  # noqa: PLE0605
+__all__ += ["Opening", "Watch"]

@@ -26,9 +26,9 @@ import attrs
 from twisted.internet.defer import (
     CancelledError,
     Deferred,
-    fail,
     gatherResults,
     maybeDeferred,
+    succeed,
 )
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import ILogObserver, LogEvent, formatEvent, globalLogPublisher
@@ -75,6 +75,12 @@ class ReactorThread:
     def is_current(self) -> bool:
         """True if the caller is running in the reactor thread."""
         return self._thread.ident == threading.get_ident() and not self.is_inherited
+
+    @property
+    def can_be_awaited(self) -> bool:
+        """True if a function that the caller submits will run while it waits."""
+        is_usable = not (self.is_inherited or self.is_current or sys.is_finalizing())
+        return is_usable and self._thread.is_alive()
 
     def submit(self, function: Callable[[], object]) -> None:
         """
@@ -126,7 +132,7 @@ class ReactorThread:
         """
         At interpreter exit, wait for locks and leases that are still being released.
 
-        Such releases are pending after Ctrl-C, for example.
+        Such releases are pending after a second Ctrl-C, for example.
         """
         finished = threading.Event()
 
@@ -153,29 +159,10 @@ def reactor_thread(_pid: int) -> ReactorThread:
 
 @attrs.define(eq=False)
 class ClientSession:
-    """
-    The Twisted client that serves a blocking or asyncio client in one process.
-
-    :ivar waits: the pending operations that may wait indefinitely, such as acquiring a
-        lock. :meth:`close` cancels them.
-    """
+    """The Twisted client that serves a blocking or asyncio client in one process."""
 
     thread: ReactorThread
     client: v3.Client
-    waits: set[Deferred[Any]] = attrs.field(factory=set, init=False)
-    is_closed: bool = attrs.field(default=False, init=False)
-
-    async def close(self) -> None:
-        """
-        Cancel pending waits, such as for a lock, and close the client.
-
-        The client closes only after the canceled waiters have deleted their keys.
-        """
-        self.is_closed = True
-        for wait in tuple(self.waits):
-            wait.cancel()
-        await self.client.retries.when_released()
-        await self.client.close()
 
 
 @attrs.define(eq=False)
@@ -191,6 +178,7 @@ class BackgroundCall(Generic[T]):
         cancels it.
     :param timeout: the seconds after which a wait is canceled, or None.
     :param discard: undoes a result that the caller does not take.
+    :param may_release: abandoning the call can leave a lock or lease to be released.
     """
 
     _client_session: ClientSession
@@ -198,9 +186,10 @@ class BackgroundCall(Generic[T]):
     _is_wait: bool = False
     _timeout: float | None = None
     _discard: Callable[[T], object] = lambda _: None
+    _may_release: bool = False
     _pending: Deferred[T] | None = attrs.field(default=None, init=False)
     _timer: IDelayedCall | None = attrs.field(default=None, init=False)
-    _outcome: T | Failure = attrs.field(init=False)
+    _outcome: T | Failure | None = attrs.field(default=None, init=False)
     _notify: Callable[[], object] = attrs.field(init=False)
 
     def submit(self, notify: Callable[[], object]) -> None:
@@ -220,13 +209,22 @@ class BackgroundCall(Generic[T]):
         """Return the result of the completed operation, or raise its error."""
         if isinstance(self._outcome, Failure):
             raise cast(BaseException, self._outcome.value)
-        return self._outcome
+        return cast(T, self._outcome)
 
-    def abandon(self) -> None:
+    def abandon(self, notify: Callable[[], object] = lambda: None) -> None:
         """
         Cancel the reactor-thread operation, or discard its result if it has completed.
+
+        :param notify: called once no key remains, or after ``release_seconds``. The
+            caller should wait for that, because its process may be about to exit.
         """
-        self._client_session.thread.submit(self._cancel)
+        thread = self._client_session.thread
+        has_failed = isinstance(self._outcome, Failure)
+        if self._may_release and not has_failed and thread.can_be_awaited:
+            thread.submit(lambda: self._cancel(notify))
+        else:
+            thread.submit(lambda: self._cancel(None))
+            notify()
 
     def _run(self) -> None:
         self._pending = (
@@ -238,38 +236,44 @@ class BackgroundCall(Generic[T]):
 
     def _start_cancelable_wait(self) -> Deferred[T]:
         session = self._client_session
-        if session.is_closed:
-            return fail(CancelledError())
         # Register the client, so that its pending releases are awaited at interpreter
         # exit. Plain requests need not do this, because they acquire no locks or
         # leases.
         session.thread.retries.add(session.client.retries)
-        pending = maybeDeferred(self._start)
-        session.waits.add(pending)
+        pending = session.client.retries.until_closed(self._start)
         if self._timeout is not None:
             self._timer = session.client.clock.callLater(self._timeout, pending.cancel)
         return pending
 
     def _on_completed(self, outcome: T | Failure) -> None:
-        self._client_session.waits.discard(self._pending)
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         if isinstance(outcome, Failure) and outcome.check(CancelledError):
-            outcome = Failure(
-                Closed("the client is closed")
-                if self._client_session.is_closed
-                else TimeoutError(f"timed out after {self._timeout} seconds")
-            )
+            outcome = Failure(TimeoutError(f"timed out after {self._timeout} seconds"))
         self._outcome = outcome
         self._client_session.thread.reactor.wake_when_idle(self._notify)
 
-    def _cancel(self) -> None:
-        pending, self._pending = self._pending, None
-        if pending is not None:
-            self._client_session.waits.discard(pending)
+    def _cancel(self, notify: Callable[[], object] | None) -> None:
+        session = self._client_session
+        pending: Deferred[Any] = self._pending or succeed(None)
+        if self._pending is not None:
             pending.cancel()
             pending.addCallback(lambda _: self._discard_outcome())
+        if notify is not None:
+            pending.addCallback(lambda _: session.client.retries.when_released())
+            pending.addCallback(lambda _: session.thread.reactor.wake_when_idle(notify))
 
     def _discard_outcome(self) -> None:
         if not isinstance(self._outcome, Failure):
-            self._discard(self._outcome)
+            self._discard(self.result())
+
+
+@attrs.define(eq=False)
+class Acquisition(BackgroundCall[T]):
+    """
+    A call whose result must be released, such as a lock or a subscription.
+
+    :ivar again: prepares another call for the same lock. None if it is not a lock.
+    """
+
+    again: Callable[[], Acquisition[T]] | None = attrs.field(default=None, init=False)

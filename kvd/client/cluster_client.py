@@ -18,6 +18,7 @@ from kvd.client.errors import ClientError
 from kvd.client.failover import Failover
 from kvd.client.http_transport import ClientRequest, HttpClientLike, HttpTransport
 from kvd.client.limits import Limits
+from kvd.client.ownership import run_shielded
 from kvd.client.renewal import renewal_options
 from kvd.client.retries import Retries
 from kvd.client.timeouts import Timeouts
@@ -45,19 +46,23 @@ class ClusterClient:
     _sends_password: ClassVar[bool] = True
     """True if each request carries the password, as Basic authentication."""
 
-    _reactor: Reactor
+    _reactor: Reactor = attrs.field(alias="reactor")
     _initial_endpoints: str | Sequence[str] = attrs.field(
         default=LOCAL_ENDPOINT, alias="endpoints"
     )
-    _tls: TLS | None = attrs.field(default=None, kw_only=True)
-    _auth: tuple[str, str] | None = attrs.field(default=None, kw_only=True)
-    _limits: Limits = attrs.field(
-        default=None, converter=_limits_or_default, kw_only=True
+    _tls: TLS | None = attrs.field(default=None, kw_only=True, alias="tls")
+    _auth: tuple[str, str] | None = attrs.field(
+        default=None, kw_only=True, alias="auth"
     )
-    _sync_seconds: float | None = attrs.field(default=None, kw_only=True)
-    _http: HttpClientLike | None = attrs.field(default=None, kw_only=True)
+    _limits: Limits = attrs.field(
+        default=None, converter=_limits_or_default, kw_only=True, alias="limits"
+    )
+    _sync_seconds: float | None = attrs.field(
+        default=None, kw_only=True, alias="sync_seconds"
+    )
+    _http: HttpClientLike | None = attrs.field(default=None, kw_only=True, alias="http")
     _observe: Callable[[str, ClientRequest], None] | None = attrs.field(
-        default=None, kw_only=True
+        default=None, kw_only=True, alias="observe"
     )
 
     def __attrs_post_init__(self) -> None:
@@ -123,16 +128,22 @@ class ClusterClient:
         """
         Close the client and its watches.
 
-        In-flight requests may still complete, but no new ones are sent. The Deferred
-        fires when the idle connections are closed. It waits at most
-        ``Limits.release_seconds`` for unreachable members.
+        Calls that wait for a lock or another recipe fail with ``Closed``. The client
+        first deletes their keys and completes pending releases. Locks and leases that
+        are still held expire after their TTL, and other in-flight requests may still
+        complete. The Deferred fires when the idle connections are closed. It waits at
+        most ``Limits.release_seconds`` for unreachable members.
         """
+        return run_shielded(self._close())
+
+    async def _close(self) -> None:
+        await self.retries.end_waits()
         self._failover.close()
         # Limit the wait for connections to close, because closing a TLS connection
         # needs a response from the member.
         closed = self.retries.with_release_deadline(self._transport.close())
         self.retries.close()
-        return closed
+        await closed
 
     def sync(self) -> Deferred[tuple[str, ...]]:
         """Discover the endpoints of all members, and fire with the updated list."""

@@ -19,8 +19,10 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.client.renewal import KeyRenewal, Renewal
+from kvd.client.retries import Retries
 
 T = TypeVar("T")
+_RELEASED = "released by this client"
 _log = Logger()
 
 
@@ -201,7 +203,7 @@ class Ownership:
         does not stop the release.
         """
         self._renewal.check_deadline()
-        self.end("released by this client")
+        self.end(_RELEASED)
         return run_shielded(self._renewal.stop_and_remove())
 
     def withdraw(self) -> Deferred[None]:
@@ -242,6 +244,34 @@ class Held(Ownership):
     @property
     def key(self) -> str:
         return self._renewal.key
+
+    @property
+    def is_lost(self) -> bool:
+        """
+        True if this ended other than by its release. Any thread may read this.
+
+        :meta private:
+        """
+        return self.peek_loss() not in {"", _RELEASED}
+
+    def end_on_close(self, retries: Retries) -> None:
+        """
+        Make closing the client report this as lost, and then wait for its release.
+
+        :meta private:
+        """
+        removal: Waiters[None] = Waiters()
+
+        def on_close() -> None:
+            retries.with_release_deadline(removal.add())
+            self.end("the client was closed")
+
+        def on_removed() -> None:
+            unregister()
+            removal.fire(None)
+
+        unregister = retries.call_on_close(on_close)
+        self._renewal.on_removed = on_removed
 
     def __repr__(self) -> str:
         state = self.peek_loss() or "held"

@@ -80,6 +80,7 @@ class Renewal:
     :ivar renewed_seconds: the clock time at which the last successful grant or renewal
         was sent.
     :ivar on_lost: called once with the reason for the loss.
+    :ivar on_removed: called whenever :meth:`stop_and_remove` stops waiting.
     """
 
     _missing_reason: ClassVar[str]
@@ -97,6 +98,7 @@ class Renewal:
     _deadline: IDelayedCall | None = attrs.field(default=None, init=False)
     _next_renewal: IDelayedCall | None = attrs.field(default=None, init=False)
     _renewing: Deferred[None] | None = attrs.field(default=None, init=False)
+    on_removed: Callable[[], object] = attrs.field(default=lambda: None, init=False)
     _is_removed: bool = attrs.field(default=False, init=False)
 
     def start(self, start_seconds: float) -> None:
@@ -165,6 +167,7 @@ class Renewal:
                 ttl=ttl,
                 reason=reason,
             )
+        self.on_removed()
 
     async def _renew(self) -> bool:
         """Renew the key or lease once. Return False if it no longer exists."""

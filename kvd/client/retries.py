@@ -4,9 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from math import inf
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
-from twisted.internet.defer import CancelledError, Deferred, DeferredList
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    DeferredList,
+    fail,
+    maybeDeferred,
+)
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -14,6 +20,7 @@ from twisted.python.failure import Failure
 
 from kvd.client.errors import (
     ClientError,
+    Closed,
     KeysError,
     NoResponse,
     RequestRejected,
@@ -50,6 +57,9 @@ class Retries:
     def __init__(self, clock: IReactorTime, release_seconds: float) -> None:
         self.clock = clock
         self.is_closed = False
+        self._is_closing = False
+        # The functions that end the pending waits, as an ordered set.
+        self._interrupts: dict[Callable[[], object], None] = {}
         self.release_seconds = release_seconds
         # One Deferred for each pending release of a lock or lease. It fires when the
         # release completes or misses its deadline.
@@ -163,6 +173,46 @@ class Retries:
         waiter: Deferred[None] = Deferred()
         DeferredList(self._releases).addCallback(lambda _: waiter.callback(None))
         return waiter
+
+    def until_closed(self, start: Callable[[], Awaitable[T]]) -> Deferred[T]:
+        """
+        Start a wait that closing the client cancels, and that then raises ``Closed``.
+
+        :meta private:
+        """
+        if self._is_closing:
+            return fail(Closed("the client is closed"))
+
+        def on_completed(result: T | Failure) -> T | Failure:
+            unregister()
+            is_canceled = isinstance(result, Failure) and result.type is CancelledError
+            if is_canceled and self._is_closing:
+                raise Closed("the client is closed")
+            return result
+
+        pending = cast("Deferred[T]", maybeDeferred(start))
+        unregister = self.call_on_close(pending.cancel)
+        return pending.addBoth(on_completed)
+
+    def call_on_close(self, interrupt: Callable[[], object]) -> Callable[[], object]:
+        """
+        Call a function when the client starts to close. Return one that prevents that.
+
+        :meta private:
+        """
+        self._interrupts[interrupt] = None
+        return lambda: self._interrupts.pop(interrupt, None)
+
+    def end_waits(self) -> Deferred[None]:
+        """
+        Interrupt all waits, reject new ones, and fire when their keys are deleted.
+
+        :meta private:
+        """
+        self._is_closing = True
+        while self._interrupts:
+            self._interrupts.popitem()[0]()
+        return self.when_released()
 
     def close(self) -> None:
         """

@@ -51,6 +51,7 @@ _POSITIVE: Final = {
 _HINTS: Final = {
     ("auth", "str"): "; pass a (user, password) tuple",
     ("key", "Interval"): "; use range() to read an interval or a prefix",
+    ("work", "an async function"): "; use the Client from kvd.client.aio",
 }
 # A recipe's client has an annotation that only a type checker can resolve.
 _UNCHECKED: Final = {"self", "cls", "client", "return"}
@@ -121,6 +122,8 @@ def _check_argument(name: str, value: Any, accepts: Predicate, expected: str) ->
             found += " of " + " and ".join(sorted({type(it).__name__ for it in value}))
         elif isinstance(value, dict) and "mapping" in expected:
             found += " with other types"
+        elif inspect.iscoroutinefunction(value):
+            found = "an async function"
         hint = _HINTS.get((name, found), "")
         raise TypeError(f"{name} must be {expected}, not {found}{hint}")
     if isinstance(value, int | float):
@@ -139,7 +142,7 @@ def _rule(hint: Any) -> tuple[Predicate, str]:
     if kind is Callable:
         if any(word in str(arguments[1]) for word in ("Awaitable", "Coroutine")):
             return callable, "a function"
-        return _is_plain_function, "a function that is not async"
+        return _is_plain_function, "a plain function"
     if kind is Literal:
         return _class_rule(type(arguments[0]))
     if kind not in {Union, UnionType, Sequence, frozenset, tuple, Mapping}:

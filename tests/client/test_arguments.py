@@ -107,8 +107,9 @@ FACTORIES = (
 
 FORWARDERS = {
     function.__doc__
-    for _, function in inspect.getmembers(methods, inspect.isfunction)
-    if function.__code__.co_name == "prepare"
+    for _, kind in inspect.getmembers(methods, inspect.isclass)
+    for _, function in inspect.getmembers(kind, inspect.isfunction)
+    if function.__code__.co_name == "forward"
 }
 
 
@@ -138,9 +139,7 @@ def public_methods():
         for name, function in inspect.getmembers(type(owner), inspect.isfunction):
             is_private = name[0] == "_" or ":meta private:" in (function.__doc__ or "")
             # These only forward their arguments to a method that is tested here.
-            forwards = function.__code__.co_name == "create_proxy" or (
-                function.__doc__ in FORWARDERS
-            )
+            forwards = function.__doc__ in FORWARDERS
             if not (is_private or forwards) and function.__module__.startswith("kvd"):
                 yield getattr(owner, name)
 

@@ -54,8 +54,8 @@ class Barrier:
     .. versionadded:: 1.0
     """
 
-    _client: v3.Client = attrs.field(converter=require_v3_client)
-    _key: str
+    _client: v3.Client = attrs.field(converter=require_v3_client, alias="client")
+    _key: str = attrs.field(alias="key")
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._key!r}>"
@@ -77,7 +77,7 @@ class Barrier:
         return Deferred.fromCoroutine(self._is_blocked())
 
     def wait(self) -> Deferred[None]:
-        """Wait until the barrier is open. Cancel the Deferred to stop waiting."""
+        """Wait until the barrier is open. The wait can be canceled."""
         return Deferred.fromCoroutine(self._wait_until_open())
 
     async def _set_state(self, wanted: str) -> None:
@@ -177,7 +177,7 @@ class DoubleBarrier(RecipeWithLeasedKeys):
     .. versionadded:: 1.0
     """
 
-    _size: int = attrs.field()
+    _size: int = attrs.field(alias="size")
 
     @_size.validator
     def _validate_barrier_size(self, _: object, size: int) -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar, cast
 
 import attrs
@@ -11,11 +13,34 @@ from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from kvd.client import v3
 from kvd.client.ownership import Held
 from kvd.client.recipes.keys import first, read
-from kvd.client.recipes.lock import FairLock
+from kvd.client.recipes.lock import FairLock, check_decorated
 from kvd.client.stream import Stream
 from kvd.client.validation import checked
 
 T = TypeVar("T")
+H = TypeVar("H")
+
+
+class Deposed(Exception):
+    """A leader's work was interrupted or is void, because its leadership ended."""
+
+
+async def lead_until_done(
+    campaign: Callable[[], Awaitable[H]],
+    run: Callable[[H], Awaitable[T]],
+    is_lost: Callable[[H], bool],
+) -> T:
+    """
+    Implement ``lead()`` for all clients: repeat the work until one leader completes it.
+
+    :param run: calls the work and then resigns. It may raise :class:`Deposed`.
+    """
+    while True:
+        held = await campaign()
+        with suppress(Deposed):
+            result = await run(held)
+            if not is_lost(held):
+                return result
 
 
 @attrs.frozen
@@ -62,8 +87,8 @@ class Election(FairLock):
         """
         Run a function while this candidate is the leader, until it completes.
 
-        If leadership is lost, the work is canceled. It restarts from the beginning when
-        the candidate is elected again.
+        If leadership is lost, the work is canceled, and any result is discarded. It
+        restarts from the beginning when the candidate is elected again.
 
         ::
 
@@ -73,18 +98,46 @@ class Election(FairLock):
             await election.lead("host-1", work)
 
         :param work: called with the :class:`Held` leadership. The candidacy ends when
-            it returns or raises an exception, or when you cancel the Deferred.
+            it returns as the leader or raises an exception, or when you cancel the
+            Deferred.
+        :raises kvd.client.Closed: the client was closed, which counts as a loss.
         """
+        check_decorated(work)
 
-        def is_cancelled() -> bool:
-            # Check whether the caller has canceled the campaign. Its Deferred is marked
-            # as called at once, even while the work function is still cleaning up.
-            return leading.called
+        async def run(held: Held) -> T:
+            working: Deferred[T] = maybeDeferred(work, held)
+            held.when_lost().addCallback(lambda _: working.cancel())
+            try:
+                result = await working
+            except Exception as problem:
+                # If the caller has canceled ``leading``, it is marked as called at
+                # once, even while the work is still cleaning up.
+                is_deposed = not held.is_held and not leading.called
+                await held.release()
+                if is_deposed and isinstance(problem, CancelledError):
+                    raise Deposed from None
+                raise
+            await held.release()
+            return result
 
+        campaign = partial(self.campaign_to_lead, name)
         leading = Deferred.fromCoroutine(
-            self._run_work_while_leader(name, work, is_cancelled)
+            lead_until_done(campaign, run, lambda held: held.is_lost)
         )
         return leading
+
+    def campaign_to_lead(self, name: str) -> Deferred[Held]:
+        """
+        Campaign on behalf of ``lead()``, whose leadership ends when the client closes.
+
+        :meta private:
+        """
+
+        def end_on_close(held: Held) -> Held:
+            held.end_on_close(self._client.retries)
+            return held
+
+        return self.campaign(name).addCallback(end_on_close)
 
     def leader(self) -> Deferred[Leader | None]:
         """Get the current leader, if there is one, with a linearizable read."""
@@ -96,27 +149,6 @@ class Election(FairLock):
     def observe(self) -> Observer:
         """Return a stream of leaders, starting with the current one."""
         return Observer(self._client, self._contenders)
-
-    async def _run_work_while_leader(
-        self,
-        name: str,
-        work: Callable[[Held], Coroutine[Any, Any, T]],
-        is_cancelled: Callable[[], bool],
-    ) -> T:
-        while True:
-            held = await self.campaign(name)
-            working: Deferred[T] = maybeDeferred(work, held)
-            held.when_lost().addCallback(_cancel_work_on_lost_leadership, working)
-            try:
-                result = await working
-            except Exception as problem:
-                is_lost = not held.is_held and not is_cancelled()
-                await held.release()
-                if not (is_lost and isinstance(problem, CancelledError)):
-                    raise
-            else:
-                await held.release()
-                return result
 
 
 @attrs.define(eq=False, repr=False)
@@ -193,10 +225,6 @@ class Observer(Stream[Leader | None]):
             self._watch = self._client.watch(
                 self._candidates, after=listing.revision, relist=False
             )
-
-
-def _cancel_work_on_lost_leadership(_: str, working: Deferred[Any]) -> None:
-    working.cancel()
 
 
 def _to_leader(kv: v3.KeyValue | None) -> Leader | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 import attrs
@@ -171,10 +172,12 @@ class RecipeWithLeasedKeys:
     :raises ValueError: ``ttl`` is too short for the margin.
     """
 
-    _client: v3.Client = attrs.field(converter=require_v3_client)
-    _path: str
-    _ttl: int = attrs.field(default=30, kw_only=True)
-    _margin_seconds: float | None = attrs.field(default=None, kw_only=True)
+    _client: v3.Client = attrs.field(converter=require_v3_client, alias="client")
+    _path: str = attrs.field(alias="path")
+    _ttl: int = attrs.field(default=30, kw_only=True, alias="ttl")
+    _margin_seconds: float | None = attrs.field(
+        default=None, kw_only=True, alias="margin_seconds"
+    )
     _ttl_settings: TtlSettings = attrs.field(init=False)
 
     def __repr__(self) -> str:
@@ -202,14 +205,14 @@ class RecipeWithLeasedKeys:
         self, wait: Callable[[Waiter], Awaitable[T]], group: str = ""
     ) -> Deferred[T]:
         """Call ``wait`` once the client has few enough other waiters for the path."""
-        return self._local_queue.run(wait, group)
+        enqueue = partial(self._local_queue.run, wait, group)
+        return self._client.retries.until_closed(enqueue)
 
     def _retry_with_new_keys(
         self, attempt: Callable[[LeasedKey], Awaitable[T]]
     ) -> Deferred[T]:
         """Repeat ``attempt`` with a new key, through outages and lost keys."""
-        retrying = self._client.retries.until_response(
-            lambda: attempt_with_key(self._client, self._ttl_settings, attempt),
-            retry_if=is_transient,
-        )
-        return Deferred.fromCoroutine(retrying)
+        retries = self._client.retries
+        once = partial(attempt_with_key, self._client, self._ttl_settings, attempt)
+        repeat = partial(retries.until_response, once, retry_if=is_transient)
+        return retries.until_closed(repeat)

@@ -246,7 +246,7 @@ class Registration:
 
     def when_registered(self) -> Deferred[None]:
         """
-        Fire as soon as the instance is registered.
+        Wait until the instance is registered.
 
         :raises Replaced: another client has registered the same ID.
         :raises kvd.client.Closed: the registration was stopped or the client was
@@ -381,8 +381,10 @@ class ServiceRegistry(RecipeWithLeasedKeys):
     .. versionadded:: 1.0
     """
 
-    _path: str = "/services"
-    _instances_max: int = attrs.field(default=10_000, kw_only=True)
+    _path: str = attrs.field(default="/services", alias="path")
+    _instances_max: int = attrs.field(
+        default=10000, kw_only=True, alias="instances_max"
+    )
 
     @property
     def clock(self) -> IReactorTime:
@@ -413,7 +415,7 @@ class ServiceRegistry(RecipeWithLeasedKeys):
         registration = Registration(
             self._client, key, instance, value, self._ttl_settings
         )
-        entered = Deferred.fromCoroutine(registration.enter())
+        entered = self._client.retries.until_closed(registration.enter)
         return entered.addCallback(lambda _: registration)
 
     def instances(

@@ -50,7 +50,6 @@ def run_until_shutdown(
     async def close() -> None:
         # gatherResults reports the first cancellation before it cancels the others.
         await deferLater(client.clock, 0)
-        await client.retries.when_released()
         await client.close()
         if not is_stopping:
             reactor.removeSystemEventTrigger(trigger)

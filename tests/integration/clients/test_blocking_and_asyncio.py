@@ -640,7 +640,7 @@ def test_task_canceled_as_its_result_arrives_leaks_no_lock_and_loses_no_event(
         # The event loop is blocked, so the call completes without waking its task.
         trigger()
         client.get("k")  # The reactor thread has started the call by now.
-        until(lambda: not other._client_session.waits)
+        until(lambda: not other._twisted_object.retries._interrupts)
         task.cancel()
         await asyncio.wait([task])
         assert task.cancelled()
@@ -653,6 +653,9 @@ def test_task_canceled_as_its_result_arrives_leaks_no_lock_and_loses_no_event(
             await cancel_after(other, watch.next(), lambda: client.put("k", "first"))
             client.put("k", "second")
             assert (await watch.next()).events[0].kv.text == "first"
+        queue = other.queue("queue", ttl=FOREVER)
+        await cancel_after(other, queue.take(), lambda: client.queue("queue").put("a"))
+        assert (await queue.take(0)).item.attempts == 1
 
     run(main)
 
@@ -667,6 +670,31 @@ def test_ctrl_c_releases_held_locks_and_cancels_pending_acquires(client, script)
         process.send_signal(signal.SIGINT)
         assert process.communicate(timeout=WAIT)[1].endswith("KeyboardInterrupt\n")
         assert (contenders(client), contenders(client, "busy")) == (0, 1)
+
+
+@pytest.mark.parametrize(
+    "wait",
+    ["client.lock('busy', ttl=TTL)", "asyncio.run(canceled())"],
+    ids=["blocking", "asyncio"],
+)
+def test_interrupted_wait_needs_no_exit_handler(client, script, settings, wait):
+    with client.lock("busy"):
+        process = script(f"""
+            import asyncio
+            from kvd.client import aio
+
+            async def canceled():
+                await aio.Client(**{settings!r}).lock("busy", ttl=TTL)
+
+            TTL = {FOREVER}
+            try:
+                {wait}
+            finally:
+                os._exit(0)  # as a child of multiprocessing does
+        """)
+        until(lambda: contenders(client, "busy") == 2)
+        process.send_signal(signal.SIGINT)
+        assert (output(process), contenders(client, "busy")) == ([], 1)
 
 
 # -- Threads, processes and exit -------------------------------------------------------
@@ -818,45 +846,6 @@ def test_losing_a_lock_interrupts_the_async_with_block_but_not_the_whole_task(
     run(main)
 
 
-def test_blocking_lead_repeats_work_that_returns_after_a_loss(client):
-    tokens = []
-
-    def work(held):
-        tokens.append(held.token)
-        if len(tokens) == 1:
-            revoke(client, held)
-            held.wait_lost(WAIT)
-        return held.token
-
-    assert client.election("lock", ttl=3).lead("ann", work) == tokens[-1] > tokens[0]
-    assert contenders(client) == 0
-
-
-def test_asyncio_lead_restarts_work_after_a_loss_and_resigns_if_canceled(client, run):
-    async def main(other):
-        terms = asyncio.Queue()
-
-        async def work(held):
-            terms.put_nowait(held)
-            await asyncio.Future()
-
-        task = asyncio.create_task(other.election("lock", ttl=3).lead("ann", work))
-        revoke(client, first := await terms.get())
-        assert (await terms.get()).token > first.token
-        task.cancel()
-        await asyncio.wait([task])
-        assert (task.cancelled(), contenders(client)) == (True, 0)
-
-    run(main)
-
-
-@pytest.mark.parametrize("error", [TimeoutError, LockLost])
-def test_lead_resigns_and_passes_on_an_error_of_its_work(client, run, error):
-    def work(_):
-        raise error
-
-    with pytest.raises(error):
-        client.election("lock", ttl=FOREVER).lead("ann", work)
-    with pytest.raises(error):
-        run(lambda other: other.election("lock", ttl=FOREVER).lead("ann", work))
-    assert contenders(client) == 0
+def test_blocking_lead_rejects_an_async_function_with_a_hint(client):
+    with pytest.raises(TypeError, match=r"not an async function; .* kvd\.client\.aio"):
+        client.election("lock").lead("ann", asyncio.sleep)
