@@ -9,7 +9,7 @@ declare -A package=(
     [zsh]=zsh [fish]=fish [promtool]=prometheus [systemd-analyze]=systemd
     [gcc]=gcc [python3-config]=python3-dev [nghttp]=nghttp2-client
     [h2load]=nghttp2-client [chromium]=chromium [haproxy]=haproxy [nginx]=nginx
-    [strace]=strace
+    [strace]=strace [node]=nodejs [npm]=npm
 )
 declare -A used_by=(
     [etcd]="conformance tests and bench" [etcdctl]="client tests"
@@ -20,6 +20,7 @@ declare -A used_by=(
     [nghttp]="HTTP/2 tests" [h2load]="HTTP/2 tests and bench"
     [strace]="tests of slow disks" [chromium]="tests of the web page"
     [haproxy]="tests behind proxies" [nginx]="tests behind proxies"
+    [node]="checks with pyright" [npm]="checks with pyright"
 )
 
 # Tests compare kvd with etcd 3.4. Debian 13 has a later version, whose responses
@@ -94,7 +95,23 @@ if ! has_newer && command -v apt-get > /dev/null; then
     download_newer < /dev/null 2>&1 | tail -n 5 >&2 || true
 fi
 
+# VS Code checks programs with pyright, which its makers publish only on npm.
+pyright=1.1.414
+has_pyright() {
+    [ "$(build/pyright/node_modules/.bin/pyright --version 2> /dev/null)" = "pyright $pyright" ]
+}
+if ! has_pyright && command -v npm > /dev/null; then
+    echo "downloading pyright $pyright to build/pyright ..."
+    mkdir -p build/pyright
+    npm install --prefix build/pyright --ignore-scripts --no-audit --no-fund --loglevel=error \
+        "pyright@$pyright" < /dev/null 2>&1 | tail -n 5 >&2 || true
+fi
+
 skipped=false
+if ! has_pyright; then
+    echo "pyright $pyright is missing in build/pyright: its check of the manual is skipped"
+    skipped=true
+fi
 if ! has_newer; then
     echo "etcd 3.5 is missing in $newer (Debian 13: etcd-server, etcd-client): its moves are skipped"
     skipped=true

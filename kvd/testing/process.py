@@ -52,8 +52,8 @@ class MemberProcess:
     .. versionadded:: 1.0
     """
 
-    _options: Mapping[str, object] | None = None
-    _directory: Path | None = attrs.field(default=None, kw_only=True)
+    _options: Mapping[str, object] | None = attrs.field(default=None, alias="options")
+    _directory: Path | None = attrs.field(default=None, kw_only=True, alias="directory")
     _server: Server | None = attrs.field(default=None, init=False)
     _finalizer: weakref.finalize[..., MemberProcess] | None = attrs.field(
         default=None, init=False

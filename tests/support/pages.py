@@ -266,6 +266,15 @@ def _blocks(document: str) -> Iterator[tuple[str, nodes.comment | nodes.literal_
         yield (sections[-2] if len(sections) > 1 else ""), node
 
 
+def code_blocks(document: str | Path) -> list[tuple[str, str, str]]:
+    """The language, caption and text of each code block of a page."""
+    return [
+        (node.get("language", ""), node.get("caption", ""), f"{node.astext()}\n")
+        for _, node in _blocks(str(document))
+        if isinstance(node, nodes.literal_block)
+    ]
+
+
 def _all_steps(document: str) -> Iterator[Step]:
     how = "typed"
     file_name = ""

@@ -121,7 +121,7 @@ def member_of(options):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[1])
+    parser = argparse.ArgumentParser(description=str(__doc__).splitlines()[1])
     parser.add_argument("--name", required=True)
     parser.add_argument("--cluster", required=True)
     parser.add_argument("--client", required=True)
@@ -132,7 +132,7 @@ def main():
     options = parser.parse_args()
 
     with open(f"{options.name}.log", "w", encoding="utf-8") as log:
-        globalLogBeginner.beginLoggingTo([textFileLogObserver(log)])
+        globalLogBeginner.beginLoggingTo([textFileLogObserver(log)])  # pyright: ignore
         use_monotonic_clock(reactor)
         program = MultiService()
         member = member_of(options)
@@ -142,10 +142,10 @@ def main():
         )
         site = Site(Application(limit))
         # Requests wait until the member is ready.
-        reactor.listenTCP(options.web, site, interface="127.0.0.1")
+        reactor.listenTCP(options.web, site, interface="127.0.0.1")  # pyright: ignore
         reactor.callWhenRunning(program.startService)
-        reactor.addSystemEventTrigger("before", "shutdown", program.stopService)
-        reactor.run()
+        reactor.addSystemEventTrigger("before", "shutdown", program.stopService)  # pyright: ignore
+        reactor.run()  # pyright: ignore
 
 
 if __name__ == "__main__":

@@ -51,7 +51,7 @@ class WhenLeader(Service):
         super().startService()
         self._finished = Deferred.fromCoroutine(self._run())
 
-    def stopService(self):
+    def stopService(self):  # pyright: ignore
         super().stopService()
         self._waiting.cancel()
         return self._finished
@@ -128,7 +128,8 @@ def main(make_service=Reporter):
     options = parser.parse_args()
 
     globalLogBeginner.beginLoggingTo(
-        [textFileLogObserver(sys.stderr)], redirectStandardIO=False
+        [textFileLogObserver(sys.stderr)],  # pyright: ignore
+        redirectStandardIO=False,
     )
     use_monotonic_clock(reactor)
     # Short timeouts let a renewal try several members before leadership expires.
@@ -140,8 +141,8 @@ def main(make_service=Reporter):
     )
     service = WhenLeader(reactor, election, options.name, make_service, margin * 3 / 4)
     reactor.callWhenRunning(service.startService)
-    reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
-    reactor.run()
+    reactor.addSystemEventTrigger("before", "shutdown", service.stopService)  # pyright: ignore
+    reactor.run()  # pyright: ignore
 
 
 if __name__ == "__main__":

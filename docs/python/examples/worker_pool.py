@@ -113,7 +113,7 @@ class Worker:
         for kv in tasks:
             number = kv.name.rpartition("/")[2]
             if number not in taken and loads:
-                name = min(loads, key=loads.get)
+                name = min(loads, key=loads.__getitem__)
                 loads[name] += 1
                 changes.append(Put(f"/pool/given/{name}/{number}", kv.value))
         for change in changes:
@@ -133,7 +133,7 @@ class Worker:
 
 
 def main(reactor):
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[1])
+    parser = argparse.ArgumentParser(description=str(__doc__).splitlines()[1])
     parser.add_argument("--endpoints", default="http://127.0.0.1:2379")
     parser.add_argument("--name", required=True)
     options = parser.parse_args()

@@ -14,7 +14,7 @@ import warnings
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import FrameType
-from typing import ClassVar, Final, Protocol
+from typing import Final, Protocol
 
 import attrs
 
@@ -128,11 +128,15 @@ class Embedded:
         log level. If omitted, such requests are rejected.
     """
 
-    gc_pauses: ClassVar[Sequence[Histogram]] = ()
-    iteration_times: ClassVar[Histogram | None] = None
+    gc_pauses = ()
+    iteration_times = None
 
-    _on_exit: Callable[[ExitStatus], object] = lambda _: None
-    _set_log_level: Callable[[str], None] | None = None
+    _on_exit: Callable[[ExitStatus], object] = attrs.field(
+        default=lambda _: None, alias="on_exit"
+    )
+    _set_log_level: Callable[[str], None] | None = attrs.field(
+        default=None, alias="set_log_level"
+    )
     _launcher: DaemonLauncher = attrs.field(factory=DaemonLauncher, init=False)
 
     def starting(self) -> None:
@@ -238,14 +242,14 @@ class Standalone:
 
     _log = ClassLogger()
 
-    _reactor: Reactor
-    _logs: Logs = attrs.field(factory=Logs)
-    _connections_max: int = 0
-    _handshakes_max: int = 0
-    _limits: ResourceLimits = attrs.field(factory=ResourceLimits)
-    _notify: Callable[[str], None] | None = None
-    _hang_seconds: float = 0
-    _launcher: DaemonLauncher = attrs.field(factory=DaemonLauncher)
+    _reactor: Reactor = attrs.field(alias="reactor")
+    _logs: Logs = attrs.field(factory=Logs, alias="logs")
+    _connections_max: int = attrs.field(default=0, alias="connections_max")
+    _handshakes_max: int = attrs.field(default=0, alias="handshakes_max")
+    _limits: ResourceLimits = attrs.field(factory=ResourceLimits, alias="limits")
+    _notify: Callable[[str], None] | None = attrs.field(default=None, alias="notify")
+    _hang_seconds: float = attrs.field(default=0, alias="hang_seconds")
+    _launcher: DaemonLauncher = attrs.field(factory=DaemonLauncher, alias="launcher")
 
     def __attrs_post_init__(self) -> None:
         self._pauses = GcPauseMonitor()

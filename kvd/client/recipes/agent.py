@@ -75,18 +75,26 @@ class ServiceAgent:
     .. versionadded:: 1.0
     """
 
-    _registry: ServiceRegistry
-    _agent: IAgent
-    _picker: Callable[[], Picker] = attrs.field(default=RoundRobin, kw_only=True)
-    _outliers: Outliers | None = attrs.field(default=None, kw_only=True)
-    _failure_statuses: frozenset[int] = attrs.field(
-        default=DEFAULT_FAILURE_STATUSES, kw_only=True
+    _registry: ServiceRegistry = attrs.field(alias="registry")
+    _agent: IAgent = attrs.field(alias="agent")
+    _picker: Callable[[], Picker] = attrs.field(
+        default=RoundRobin, kw_only=True, alias="picker"
     )
-    _response_seconds: float | None = attrs.field(default=None, kw_only=True)
-    _ready_seconds: float = attrs.field(default=5.0, kw_only=True)
-    _attempts_max: int = attrs.field(default=3, kw_only=True)
-    _services_max: int = attrs.field(default=100, kw_only=True)
-    _pending_max: int = attrs.field(default=1000, kw_only=True)
+    _outliers: Outliers | None = attrs.field(
+        default=None, kw_only=True, alias="outliers"
+    )
+    _failure_statuses: frozenset[int] = attrs.field(
+        default=DEFAULT_FAILURE_STATUSES, kw_only=True, alias="failure_statuses"
+    )
+    _response_seconds: float | None = attrs.field(
+        default=None, kw_only=True, alias="response_seconds"
+    )
+    _ready_seconds: float = attrs.field(
+        default=5.0, kw_only=True, alias="ready_seconds"
+    )
+    _attempts_max: int = attrs.field(default=3, kw_only=True, alias="attempts_max")
+    _services_max: int = attrs.field(default=100, kw_only=True, alias="services_max")
+    _pending_max: int = attrs.field(default=1000, kw_only=True, alias="pending_max")
     _services: dict[str, _TrackedService] = attrs.field(factory=dict, init=False)
     _pending: int = attrs.field(default=0, init=False)
 

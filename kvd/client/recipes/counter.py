@@ -60,10 +60,12 @@ class Counter:
     .. versionadded:: 1.0
     """
 
-    _client: v3.Client = attrs.field(converter=require_v3_client)
-    _key: str
-    _history_max: int = attrs.field(default=32, kw_only=True)
-    _retry_seconds: float = attrs.field(default=10.0, kw_only=True)
+    _client: v3.Client = attrs.field(converter=require_v3_client, alias="client")
+    _key: str = attrs.field(alias="key")
+    _history_max: int = attrs.field(default=32, kw_only=True, alias="history_max")
+    _retry_seconds: float = attrs.field(
+        default=10.0, kw_only=True, alias="retry_seconds"
+    )
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._key!r}>"

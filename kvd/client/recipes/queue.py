@@ -250,12 +250,14 @@ class Queue(RecipeWithLeasedKeys):
     """
 
     _size_max: int | None = attrs.field(
-        default=1000, kw_only=True, validator=_validate_limit
+        default=1000, kw_only=True, validator=_validate_limit, alias="size_max"
     )
     _attempts_max: int | None = attrs.field(
-        default=None, kw_only=True, validator=_validate_limit
+        default=None, kw_only=True, validator=_validate_limit, alias="attempts_max"
     )
-    _retry_seconds: float = attrs.field(default=10.0, kw_only=True)
+    _retry_seconds: float = attrs.field(
+        default=10.0, kw_only=True, alias="retry_seconds"
+    )
     # The create revisions of the oldest items whose names do not sort by age, by name.
     # Newer items cannot get ahead of these, so they need not be read again.
     _unordered: dict[str, int] = attrs.field(factory=dict, init=False)

@@ -56,7 +56,7 @@ class Semaphore(Lock):
     :raises ValueError: the limit is less than 1.
     """
 
-    _limit: int = attrs.field()
+    _limit: int = attrs.field(alias="limit")
 
     @_limit.validator
     def _check_limit(self, _: object, limit: int) -> None:

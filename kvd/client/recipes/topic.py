@@ -69,10 +69,14 @@ class Topic:
     .. versionadded:: 1.0
     """
 
-    _client: v3.Client = attrs.field(converter=require_v3_client)
-    _path: str
-    _retain_seconds: int | None = attrs.field(default=3600, kw_only=True)
-    _retain_max: int | None = attrs.field(default=None, kw_only=True)
+    _client: v3.Client = attrs.field(converter=require_v3_client, alias="client")
+    _path: str = attrs.field(alias="path")
+    _retain_seconds: int | None = attrs.field(
+        default=3600, kw_only=True, alias="retain_seconds"
+    )
+    _retain_max: int | None = attrs.field(
+        default=None, kw_only=True, alias="retain_max"
+    )
     _retention: Retention = attrs.field(init=False)
     _trimming: Semaphore = attrs.field(factory=lambda: Semaphore(1), init=False)
 

@@ -86,7 +86,7 @@ class Client(ClusterClient):
 
     _sends_password = False  # v3 requests carry an auth token instead of the password.
 
-    _namespace: Text = attrs.field(default="", kw_only=True)
+    _namespace: Text = attrs.field(default="", kw_only=True, alias="namespace")
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
