@@ -108,6 +108,7 @@ class FailureDetector:
     _probes: set[Deferred[None]] = attrs.field(factory=set, init=False)
     _leader_waiters: Waiters[None] = attrs.field(factory=Waiters, init=False)
     _leader_search: Deferred[None] | None = attrs.field(default=None, init=False)
+    _is_denial_normal: bool = attrs.field(default=False, init=False)
     _is_closed: bool = attrs.field(default=False, init=False)
 
     def monitor(
@@ -260,12 +261,13 @@ class FailureDetector:
         has_passed = False
         with suppress(KvdError):
             response = await self._transport.send(endpoint, _PROBE)
-            # An endpoint that throttles or denies the probe is not silent, which is a
-            # reason to stay there. It need not be a member, so it is no reason to move.
-            is_in_use = endpoint in (*self._busy, self._endpoints.in_retry_order[0])
-            has_passed = passes_probe(response.status, response.body) or (
-                is_in_use and response.status < 500
-            )
+            is_healthy = passes_probe(response.status, response.body)
+            is_denied = response.status < 500 and not is_healthy
+            # Any web server denies a probe, so a denial counts only if it is also what
+            # the endpoint in use does. It then shows that an endpoint is not silent.
+            if endpoint in (*self._busy, self._endpoints.in_retry_order[0]):
+                self._is_denial_normal = is_denied
+            has_passed = is_healthy or (is_denied and self._is_denial_normal)
         if has_passed:
             self.record_served(endpoint)
         self._results.pop(endpoint).fire(has_passed)

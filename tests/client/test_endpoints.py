@@ -106,7 +106,7 @@ def test_endpoints_are_synced_again_after_the_configured_interval(cluster):
     cluster.clock.advance(1)
     later = client.get("/k")
     assert cluster.last.target == "/v2/members"
-    cluster.last.reply_with(401, b"no")
+    cluster.last.reply_with(401, {"message": "Insufficient credentials"})
     assert cluster.last.target == "/v2/keys/k"
     cluster.last.reply_with(200, event("get"))
     result(later)

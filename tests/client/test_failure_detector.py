@@ -195,11 +195,12 @@ def test_web_server_does_not_win_a_race(cluster, status):
     assert (is_pending(written), client.endpoints[0]) == (True, A)
 
 
-def test_member_behind_a_proxy_that_denies_probes_is_retried_for_a_leader(cluster):
+def test_leader_is_found_behind_proxies_that_deny_probes(cluster):
     cluster.client().set("/k", "v")
-    cluster.last.reply_with(*NO_LEADER)
-    serve_probes(cluster, 0.5, {A: 0, B: 0, C: 0}, 403, b"")
-    assert len(cluster.requests) == 2
+    for _ in range(2):
+        cluster.last.reply_with(*NO_LEADER)
+        serve_probes(cluster, 0.5, {A: 0, B: 0, C: 0}, 403, b"")
+    assert cluster.endpoints == [A, A, B]
 
 
 @pytest.mark.parametrize("status", [301, 401, 403, 404])
