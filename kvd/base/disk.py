@@ -11,7 +11,7 @@ import fcntl
 import os
 import stat
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final, Protocol
 
 from kvd.base.fsync import fdatasync, fsync
@@ -260,6 +260,7 @@ class _RealLock:
 
     def __init__(self) -> None:
         self._descriptors: list[int] = []
+        self._process_id = os.getpid()  # A child must not release its parent's lock.
 
     def acquire(self, path: str, flags: int) -> int:
         """Lock a file or directory until :meth:`release`, and return its descriptor."""
@@ -270,7 +271,12 @@ class _RealLock:
 
     def release(self) -> None:
         while self._descriptors:
-            os.close(self._descriptors.pop())
+            descriptor = self._descriptors.pop()
+            # Closing is not enough, because a forked child shares the lock.
+            with suppress(OSError):
+                if os.getpid() == self._process_id:
+                    fcntl.flock(descriptor, fcntl.LOCK_UN)
+            os.close(descriptor)
 
 
 class RealDisk:

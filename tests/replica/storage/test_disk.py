@@ -421,6 +421,22 @@ def test_files_are_opened_with_close_on_exec(disk, path, monkeypatch):
     assert all(flag & os.O_CLOEXEC for flag in flags)
 
 
+def test_released_lock_is_free_although_a_child_has_its_descriptors(disk, path):
+    lock = disk.lock(path)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=lock._descriptors):
+        lock.release()
+        RealDisk().lock(path).release()
+
+
+def test_forked_child_cannot_release_its_parents_lock(disk, path, monkeypatch):
+    lock = disk.lock(path)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=lock._descriptors):
+        monkeypatch.setattr(os, "getpid", os.getppid)  # Swap the roles.
+        lock.release()
+        with pytest.raises(BlockingIOError):
+            RealDisk().lock(path)
+
+
 def test_directory_stays_locked_when_the_lock_file_is_deleted(disk, path):
     """An operator or a cleanup job may delete the lock file as stale."""
     lock = disk.lock(path)
