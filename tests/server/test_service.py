@@ -373,7 +373,7 @@ def test_metrics_port_serves_metrics_and_probes_without_a_leader(harness, monkey
         level="info", text="serving metrics and health checks on http://127.0.0.1:9379"
     )
     page = harness.fetch(METRICS, 9379)
-    assert b"\netcd_server_has_leader 0.0\n" in page
+    assert b"\netcd_server_has_leader 0\n" in page
     assert page.count(b"\netcd_network_active_peers{") == 2
     assert b"etcd_cluster_version{" not in page
     unready = harness.fetch(READY, 9379)
@@ -465,23 +465,23 @@ def test_metrics_reflect_the_served_requests(harness):
     page = harness.fetch(METRICS).decode()
     minor = SERVER_VERSION.rpartition(".")[0]
     for line in (
-        "etcd_server_is_leader 1.0",
-        'etcd_server_id{server_id="8e9e05c52164694d"} 1.0',
-        'kvd_cluster_id{cluster_id="cdf818194e3a8c32"} 1.0',
-        'kvd_voter{peer_urls="http://localhost:2380"} 1.0',
-        "kvd_cluster_size 0.0",
-        f'etcd_cluster_version{{cluster_version="{minor}"}} 1.0',
-        'etcd_http_received_total{method="PUT"} 5.0',
-        'etcd_http_failed_total{code="404",method="GET"} 1.0',
-        'etcd_http_successful_duration_seconds_count{method="GET"} 1.0',
-        'etcd_debugging_store_reads_total{action="getRecursive"} 1.0',
-        'etcd_debugging_store_writes_total{action="set"} 7.0',
-        'kvd_gc_pause_seconds_count{generation="0"} 0.0',
-        "kvd_connections 8.0",
+        "etcd_server_is_leader 1",
+        'etcd_server_id{server_id="8e9e05c52164694d"} 1',
+        'kvd_cluster_id{cluster_id="cdf818194e3a8c32"} 1',
+        'kvd_voter{peer_urls="http://localhost:2380"} 1',
+        "kvd_cluster_size 0",
+        f'etcd_cluster_version{{cluster_version="{minor}"}} 1',
+        'etcd_http_received_total{method="PUT"} 5',
+        'etcd_http_failed_total{code="404",method="GET"} 1',
+        'etcd_http_successful_duration_seconds_count{method="GET"} 1',
+        'etcd_debugging_store_reads_total{action="getRecursive"} 1',
+        'etcd_debugging_store_writes_total{action="set"} 7',
+        'kvd_gc_pause_seconds_count{generation="0"} 0',
+        "kvd_connections 8",
     ):
         assert line in page.split("\n"), line
     newest = service._components.node.snapshots.newest
-    assert f"kvd_snapshot_index {newest.index}.0\n" in page
+    assert f"kvd_snapshot_index {newest.index}\n" in page
     assert "kvd_snapshot_age_seconds 1." in page
     harness.stop()
 
@@ -538,7 +538,7 @@ def test_audit_log_records_writes_and_reopens_on_sighup(harness, monkeypatch, tm
     file.unlink()
     harness.process.hangup()
     metrics = harness.fetch(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
-    assert b"\nkvd_audit_lines_lost_total 0.0\n" in metrics
+    assert b"\nkvd_audit_lines_lost_total 0\n" in metrics
     harness.fetch(PUT.replace(b"PUT", b"DELETE"))
     harness.stop()
     assert b'"deleted":["/a"],"index":' in file.read_bytes()
@@ -1073,7 +1073,7 @@ def test_kvd_version_too_old_for_the_data_directory_exits_and_leaves_it_intact(
             patched.setattr("kvd.server.components.ClusterMachine", newer)
             harness.start(config)
             harness.run()
-            assert b"kvd_feature_level %d.0\n" % (NEWEST + 1) in harness.fetch(METRICS)
+            assert b"kvd_feature_level %d\n" % (NEWEST + 1) in harness.fetch(METRICS)
             for _ in range(5):
                 harness.fetch(PUT)
             assert (b'"prevNode"' in harness.fetch(PUT)) or not start

@@ -51,7 +51,8 @@ class MetricsPage:
         Render the metrics. Requests in the same reactor iteration share the result.
         """
         if not self._page:
-            self._page = generate_latest(self._registry)
+            # Like etcd, write 1 instead of 1.0, since shell scripts compare the text.
+            self._page = generate_latest(self._registry).replace(b".0\n", b"\n")
             self._clock.callLater(0, self._clear_cache)
         return self._page
 

@@ -194,10 +194,10 @@ def test_metrics_report_an_unreachable_voter_and_an_alarm():
             return cluster.result_of(response.text())
 
         names = ('kvd_unreachable_members{role="voter"}', 'kvd_alarm{type="CORRUPT"}')
-        assert all(f"{name} 0.0" in scrape() for name in names)
+        assert all(f"{name} 0" in scrape() for name in names)
         next(member for member in cluster.members if member is not leader).kill()
         alarm = {"action": "ACTIVATE", "alarm": "CORRUPT", "memberID": 1}
         cluster.result_of(
             cluster.http.post(f"{leader.url}/v3/maintenance/alarm", json=alarm)
         )
-        assert all(f"{name} 1.0" in scrape() for name in names)
+        assert all(f"{name} 1" in scrape() for name in names)

@@ -51,11 +51,11 @@ def test_metrics_are_listed_in_definition_order_and_omitted_if_without_samples()
     ) == (
         "# HELP a_total what a is.\n"
         "# TYPE a_total counter\n"
-        'a_total{x="p\\"",y="q\\n"} 2.0\n'
-        'a_total{x="",y="r"} 3.0\n'
+        'a_total{x="p\\"",y="q\\n"} 2\n'
+        'a_total{x="",y="r"} 3\n'
         "# HELP b_total b.\n"
         "# TYPE b_total gauge\n"
-        "b_total 1.0\n"
+        "b_total 1\n"
     )
 
 
@@ -66,11 +66,11 @@ def test_histogram_buckets_are_cumulative():
     assert page(Sample("c_seconds", histogram, ("k",))) == (
         "# HELP c_seconds c.\n"
         "# TYPE c_seconds histogram\n"
-        'c_seconds_bucket{le="0.0005",z="k"} 1.0\n'
-        'c_seconds_bucket{le="1.0",z="k"} 3.0\n'
-        'c_seconds_bucket{le="+Inf",z="k"} 4.0\n'
+        'c_seconds_bucket{le="0.0005",z="k"} 1\n'
+        'c_seconds_bucket{le="1.0",z="k"} 3\n'
+        'c_seconds_bucket{le="+Inf",z="k"} 4\n'
         'c_seconds_sum{z="k"} 4.2501\n'
-        'c_seconds_count{z="k"} 4.0\n'
+        'c_seconds_count{z="k"} 4\n'
     )
 
 
@@ -85,8 +85,8 @@ def test_members_in_one_process_have_separate_registries():
     one, other = MetricsPage(Clock()), MetricsPage(Clock())
     one.add(FakeCollector(Sample("b_total", 1)))
     other.add(FakeCollector(Sample("b_total", 2)))
-    assert b"b_total 1.0" in one.render()
-    assert b"b_total 2.0" in other.render()
+    assert b"b_total 1\n" in one.render()
+    assert b"b_total 2\n" in other.render()
 
 
 def test_metrics_page_is_cached_for_one_reactor_iteration():
@@ -97,7 +97,7 @@ def test_metrics_page_is_cached_for_one_reactor_iteration():
     collected.samples = (Sample("b_total", 2),)
     assert exposition.render() is page
     clock.advance(0)
-    assert b"b_total 2.0" in exposition.render()
+    assert b"b_total 2\n" in exposition.render()
 
 
 def test_process_metrics_are_also_exported_under_etcd_names():

@@ -217,7 +217,7 @@ def test_client_connections_are_limited_by_the_file_descriptor_limit(harness):
     harness.process_kind = Poor
     harness.start()
     harness.send_member_list()
-    assert '\nkvd_limit{option="connections-max"} 1.0\n' in harness.probe(b"/metrics")
+    assert '\nkvd_limit{option="connections-max"} 1\n' in harness.probe(b"/metrics")
     assert harness.client().state == "open"
     assert harness.client() is None
     harness.stop()
@@ -231,12 +231,12 @@ def test_metrics_report_forwarded_connections(harness):
     harness.refuse_connections()
     page = harness.probe(b"/metrics")
     for line in (
-        "kvd_proxy_connections_forwarded_total 1.0",
-        "kvd_proxy_connections_dropped_total 1.0",
-        "kvd_proxy_endpoints 1.0",
-        "kvd_proxy_endpoints_available 0.0",
-        "kvd_connections 1.0",
-        "kvd_event_loop_stalls_total 0.0",
+        "kvd_proxy_connections_forwarded_total 1",
+        "kvd_proxy_connections_dropped_total 1",
+        "kvd_proxy_endpoints 1",
+        "kvd_proxy_endpoints_available 0",
+        "kvd_connections 1",
+        "kvd_event_loop_stalls_total 0",
     ):
         assert f"\n{line}\n" in page, line
     assert "process_open_fds" in page
