@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.health.findings import Finding, finding_factories_for_topic
@@ -28,7 +28,8 @@ def host_of(url: str) -> str:
     """Return a URL's host, or an empty string for a Unix socket or an invalid URL."""
     try:
         parts = urlsplit(url)
-        return (parts.hostname or "") if parts.scheme in {"http", "https"} else ""
+        host = unquote(parts.hostname or "")  # An IPv6 zone starts with "%25".
+        return host if parts.scheme in {"http", "https"} else ""
     except ValueError:
         return ""
 

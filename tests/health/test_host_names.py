@@ -90,3 +90,7 @@ def test_each_host_is_looked_up_once():
             make_member("m3", host="b"),
         ]
     ) == ["a", "b"]
+
+
+def test_ipv6_zone_is_unescaped_before_it_is_resolved():
+    assert host_of("http://[fe80::5%25eth0]:2379") == "fe80::5%eth0"
