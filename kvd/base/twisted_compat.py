@@ -166,6 +166,15 @@ def take_status_pipe() -> int | None:
     return None
 
 
+def is_default_resolver(resolver: object) -> bool:
+    """
+    Return whether a name resolver is Twisted's own, whose class is private.
+
+    :return: False if the class is renamed. An exit then waits for a hanging lookup.
+    """
+    return type(resolver).__name__ == "GAIResolver"
+
+
 def run_exit_functions() -> None:
     """
     Run the ``atexit`` functions, which ``os._exit`` would skip. No public API does.

@@ -6,16 +6,11 @@ from collections.abc import Callable
 from typing import Final
 
 import attrs
-from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import (
-    IAddress,
-    IHostResolution,
     IReactorTime,
-    IResolutionReceiver,
 )
 from twisted.internet.task import deferLater
-from zope.interface import implementer
 
 from kvd.base.class_logger import ClassLogger
 from kvd.base.gocompat.urls import UrlAddress, normalize_ip, parse_address
@@ -23,6 +18,7 @@ from kvd.base.reactor import Reactor
 from kvd.bootstrap.option_checks import ResolvedUrls, peer_url_differences
 from kvd.config import Config
 from kvd.errors import ConfigError
+from kvd.net.hosts import resolve
 
 LOOKUP_TIMEOUT_SECONDS: Final = 30.0
 """Total timeout for resolving all host names, as in etcd."""
@@ -33,38 +29,9 @@ RETRY_SECONDS: Final = 1.0
 Lookup = Callable[[str], Deferred[frozenset[str]]]
 
 
-@implementer(IResolutionReceiver)
-class _AddressCollector:
-    """
-    Collects the IP addresses of one host name.
-
-    :ivar done: fires with the set of addresses, which is empty for an unknown name.
-    """
-
-    def __init__(self) -> None:
-        self.done: Deferred[frozenset[str]] = Deferred()
-        self._found: set[str] = set()
-
-    def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
-        """
-        Ignore the start of the DNS lookup, which runs in a thread and cannot be
-        canceled.
-        """
-
-    def addressResolved(self, address: IAddress) -> None:
-        if isinstance(address, IPv4Address | IPv6Address):
-            self._found.add(address.host)
-
-    def resolutionComplete(self) -> None:
-        if not self.done.called:
-            self.done.callback(frozenset(self._found))
-
-
 def resolve_host(reactor: Reactor, host: str) -> Deferred[frozenset[str]]:
-    """Resolve a host name in the reactor's thread pool. The result may be empty."""
-    receiver = _AddressCollector()
-    reactor.nameResolver.resolveHostName(receiver, host)
-    return receiver.done
+    """Return the IP addresses of a host name. The result may be empty."""
+    return resolve(reactor, host).addCallback(frozenset)
 
 
 async def resolve_url(url: str, lookup: Lookup) -> frozenset[UrlAddress]:

@@ -12,30 +12,24 @@ from __future__ import annotations
 
 import socket
 from contextlib import suppress
-from functools import partial
 from math import inf
 from typing import Any, Final, cast
 
 import attrs
 from treq.client import HTTPClient
 from treq.cookies import IndexableCookieJar
-from twisted.internet.abstract import isIPAddress, isIPv6Address
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import (
     TCP4ClientEndpoint,
     UNIXClientEndpoint,
     wrapClientTLS,
 )
-from twisted.internet.error import ConnectError, DNSLookupError
 from twisted.internet.interfaces import (
-    IHostResolution,
     IProtocol,
     IProtocolFactory,
-    IResolutionReceiver,
     IStreamClientEndpoint,
     ISystemHandle,
 )
-from twisted.internet.threads import deferToThreadPool
 from twisted.web.client import URI, Agent
 from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgent, IAgentEndpointFactory, IBodyProducer, IResponse
@@ -43,14 +37,12 @@ from zope.interface import implementer
 
 from kvd.base.reactor import Reactor
 from kvd.client.limits import Limits
-from kvd.client.private_reactor import PrivateReactor
 from kvd.client.tls import ClientTlsPolicy
 from kvd.net.client_core import Endpoint
+from kvd.net.hosts import connect_to_any, require_addresses
 from kvd.net.http_client import BytesProducer, connection_pool
 from kvd.net.keepalive import enable_keepalive
 
-# The minimum connection timeout for each IP address of a host.
-_CONNECT_SECONDS_MIN: Final = 0.5
 # A connection that responded this recently survives the failure of another one.
 _TRUSTED_SECONDS: Final = 2.0
 # treq rejects IPv6 zones and host names with underscores, which Docker Compose uses. It
@@ -98,7 +90,7 @@ class ConnectionPool:
         """Resolve the endpoint's host. The address that failed last comes last."""
         if self.endpoint.socket_path:
             return [self.endpoint.socket_path]
-        found = await _resolve(self.reactor, self.endpoint.host)
+        found = await require_addresses(self.reactor, self.endpoint.host)
         failed = {address: self._failed_seconds.get(address, -inf) for address in found}
         self._failed_seconds = failed
         return sorted(failed, key=failed.__getitem__)
@@ -150,7 +142,7 @@ class Connection:
     has an agent and a Twisted pool to itself. ``Agent``'s own endpoints would install
     the global reactor.
 
-    :ivar address: the IP address that was last tried.
+    :ivar address: the IP address that is connected, or was last tried.
     """
 
     def __init__(self, pool: ConnectionPool) -> None:
@@ -200,21 +192,20 @@ class Connection:
 
     async def _try_addresses(self, factory: IProtocolFactory) -> IProtocol:
         pool = self._pool
-        *others, last = addresses = await pool.addresses()
-        seconds = pool.limits.connect_seconds
-        seconds = max(seconds / len(addresses), min(seconds, _CONNECT_SECONDS_MIN))
-        for address in others:
-            try:
-                return await self._connect(address, seconds, factory)
-            except ConnectError:
-                pool.record_failure(address, -inf)
-        return await self._connect(last, seconds, factory)
+        addresses = await pool.addresses()
+        protocol = await connect_to_any(
+            pool.reactor,
+            addresses,
+            lambda address: Deferred.fromCoroutine(self._connect(address, factory)),
+        )
+        for address in addresses[: addresses.index(self.address)]:
+            pool.record_failure(address, -inf)
+        return protocol
 
-    async def _connect(
-        self, address: str, seconds: float, factory: IProtocolFactory
-    ) -> IProtocol:
+    async def _connect(self, address: str, factory: IProtocolFactory) -> IProtocol:
         self.address = address
         reactor, target = self._pool.reactor, self._pool.endpoint
+        seconds = self._pool.limits.connect_seconds
         # Despite its name, TCP4ClientEndpoint accepts IPv6 addresses.
         endpoint: IStreamClientEndpoint = (
             UNIXClientEndpoint(reactor, address, seconds)
@@ -226,6 +217,7 @@ class Connection:
             creator = self._pool.tls.creatorForNetloc(name, target.port)
             endpoint = wrapClientTLS(creator, endpoint, clock=reactor)
         protocol = await endpoint.connect(factory)
+        self.address = address  # Another address may have been tried meanwhile.
         transport = cast(Any, protocol).transport
         self._transport = transport.transport if target.secure else transport
         if ISystemHandle.providedBy(self._transport):
@@ -234,38 +226,3 @@ class Connection:
             with suppress(OSError):
                 enable_keepalive(handle, idle_seconds=10, interval_seconds=3, probes=3)
         return protocol
-
-
-@implementer(IResolutionReceiver)
-@attrs.define
-class _AddressCollector:
-    done: Deferred[list[str]] = attrs.field(factory=Deferred)
-    _found: list[str] = attrs.field(factory=list)
-
-    def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None: ...
-
-    def addressResolved(self, address: Any) -> None:  # noqa: ANN401 -- IPv4 or IPv6
-        self._found.append(address.host)
-
-    def resolutionComplete(self) -> None:
-        self.done.callback(self._found)
-
-
-async def _resolve(reactor: Reactor, host: str) -> list[str]:
-    if isIPAddress(host) or isIPv6Address(host):
-        return [host]
-    found: list[str] = []
-    # Report a failed or canceled lookup as a connection error: no request was sent.
-    with suppress(OSError, CancelledError):
-        if isinstance(reactor, PrivateReactor):
-            # Twisted's resolver binds getaddrinfo on import, before gevent patches it.
-            lookup = partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)
-            entries = await deferToThreadPool(reactor, reactor.getThreadPool(), lookup)
-            found = [str(address[0]) for *_, address in entries]
-        else:
-            collector = _AddressCollector()
-            reactor.nameResolver.resolveHostName(collector, host)
-            found = await collector.done
-    if not found:
-        raise DNSLookupError(f"no address for {host}")
-    return found

@@ -15,7 +15,7 @@ class Limits:
     The timeouts and resource limits of a client.
 
     :ivar connect_seconds: the connection timeout, after which the next endpoint is
-        tried.
+        tried. A host's IP addresses are tried in parallel, 0.3 seconds apart.
     :ivar request_seconds: the timeout for a complete response from one endpoint. A
         server takes up to 7 seconds to report that it has no quorum.
     :ivar watch_idle_seconds: the silence after which a watch on kvd reconnects (at

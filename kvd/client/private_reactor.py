@@ -63,9 +63,6 @@ class PrivateReactor(PosixReactorBase):
 
     def run_forever(self) -> None:
         """Run this reactor without registering it as Twisted's global I/O thread."""
-        # Start the pool for DNS lookups from this daemon thread, so that its threads
-        # are daemons too.
-        self.getThreadPool().start()
         while True:
             with _log_failures:
                 self.runUntilCurrent()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
+from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import Clock
 
@@ -146,7 +146,6 @@ def test_resolving_a_host_name_returns_all_its_addresses_in_one_result():
     for address in (
         IPv4Address("TCP", "10.0.0.1", 0),
         IPv6Address("TCP", "fd::1", 0),
-        UNIXAddress("/x"),
     ):
         reactor.receiver.addressResolved(address)
     found = []

@@ -10,17 +10,18 @@ for the v3 protocol.
 
 from __future__ import annotations
 
-from typing import Any, Final, cast
+from collections.abc import Callable
+from typing import Any, Final
 from urllib.parse import quote, urljoin, urlsplit
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.internet.endpoints import HostnameEndpoint
+from twisted.internet.endpoints import wrapClientTLS
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.python.failure import Failure
 from twisted.web.client import URI, Agent, ProxyAgent
 from twisted.web.http_headers import Headers
-from twisted.web.iweb import IAgent, IAgentEndpointFactory, IPolicyForHTTPS, IResponse
+from twisted.web.iweb import IAgent, IAgentEndpointFactory, IResponse
 from zope.interface import implementer
 
 from kvd.base.process.key_files import read_key_file
@@ -28,13 +29,13 @@ from kvd.base.reactor import Reactor
 from kvd.bootstrap.discovery.failures import DiscoveryFailed
 from kvd.client.tls import TLS, ClientTlsPolicy
 from kvd.config import Config
+from kvd.net.hosts import HostEndpoint
 from kvd.net.http_client import (
     BytesProducer,
     RequestNotSentError,
     collect_body,
     connection_pool,
 )
-from kvd.net.listeners.listeners import endpoint
 from kvd.net.tls.port import HandshakeError, TlsPort
 from kvd.net.tls.settings import TlsSettings
 
@@ -125,11 +126,18 @@ def make_v2_agent(reactor: Reactor, proxy: str) -> IAgent:
     """
     pool = connection_pool(reactor, persistent=False)
     if not proxy:
-        policy = cast(IPolicyForHTTPS, ClientTlsPolicy(TLS()))
-        agent: IAgent = Agent(reactor, policy, pool=pool)
+        policy = ClientTlsPolicy(TLS())
+
+        def secure(plain: IStreamClientEndpoint, host: str) -> IStreamClientEndpoint:
+            creator = policy.creatorForNetloc(host.encode("ascii"), 0)
+            return wrapClientTLS(creator, plain, clock=reactor)
+
+        agent: IAgent = Agent.usingEndpointFactory(
+            reactor, _EndpointFactory(reactor, secure), pool
+        )
         return agent
     parts = urlsplit(proxy)
-    endpoint = HostnameEndpoint(reactor, parts.hostname or "", parts.port or 80)
+    endpoint = HostEndpoint(reactor, parts.hostname or "", parts.port or 80)
     proxied: IAgent = ProxyAgent(endpoint, reactor, pool)
     return proxied
 
@@ -157,7 +165,7 @@ def make_v3_agent(reactor: Reactor, config: Config) -> IAgent:
     tls.load()
     pool = connection_pool(reactor, persistent=False)
     agent: IAgent = Agent.usingEndpointFactory(
-        reactor, _EndpointFactory(reactor, tls), pool
+        reactor, _EndpointFactory(reactor, tls.endpoint), pool
     )
     return agent
 
@@ -166,10 +174,9 @@ def make_v3_agent(reactor: Reactor, config: Config) -> IAgent:
 @attrs.frozen
 class _EndpointFactory:
     _reactor: Reactor
-    _tls: TlsPort
+    _secure: Callable[[IStreamClientEndpoint, str], IStreamClientEndpoint]
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
-        plain = endpoint(self._reactor, f"http://{uri.netloc.decode()}")
-        if uri.scheme == b"http":
-            return plain
-        return self._tls.endpoint(plain, uri.host.decode().strip("[]"))
+        host = uri.host.decode().strip("[]").replace("%25", "%", 1)
+        plain = HostEndpoint(self._reactor, host, uri.port)
+        return plain if uri.scheme == b"http" else self._secure(plain, host)

@@ -2,19 +2,13 @@
 
 from __future__ import annotations
 
-import ipaddress
 import select
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 import attrs
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
-from twisted.internet.endpoints import (
-    HostnameEndpoint,
-    TCP4ClientEndpoint,
-    TCP6ClientEndpoint,
-    UNIXClientEndpoint,
-)
+from twisted.internet.endpoints import UNIXClientEndpoint
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IAddress, IStreamClientEndpoint
 from twisted.internet.posixbase import PosixReactorBase
@@ -31,6 +25,7 @@ from kvd.base.unix_sockets import (
     restore_socket_file,
     socket_path,
 )
+from kvd.net.hosts import CONNECT_SECONDS, HostEndpoint
 from kvd.net.listeners.poll_set import PollSet
 from kvd.net.listeners.tcp import TcpListener
 from kvd.net.tls.port import TlsPort
@@ -39,7 +34,6 @@ _log: Final = Logger(__name__)
 _ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 -- only compared
 _BACKLOG: Final = 65_535  # the listen() backlog, which the kernel limits to somaxconn
 _UNPRIVILEGED_PORT_MIN: Final = 1024
-CONNECT_SECONDS: Final = 10.0
 
 # A listening port. IListeningPort does not declare startReading and stopReading, so
 # this is Any.
@@ -264,14 +258,7 @@ def endpoint(
         return UNIXClientEndpoint(reactor, socket_path(url), seconds)  # type: ignore[no-untyped-call]
     if urlsplit(url).scheme != "http":
         raise ValueError(f"expected an http URL: {url}")
-    host, port = _host_and_port(url)
-    try:
-        version = ipaddress.ip_address(host).version
-    except ValueError:
-        return HostnameEndpoint(reactor, host, port, seconds)
-    kind = TCP4ClientEndpoint if version == 4 else TCP6ClientEndpoint
-    result: IStreamClientEndpoint = kind(reactor, host, port, seconds)
-    return result
+    return HostEndpoint(reactor, *_host_and_port(url), seconds)
 
 
 def _host_and_port(url: str) -> tuple[str, int]:

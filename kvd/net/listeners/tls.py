@@ -19,7 +19,8 @@ from kvd.base.process.key_files import read_key_file
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
-from kvd.net.listeners.listeners import CONNECT_SECONDS, endpoint
+from kvd.net.hosts import CONNECT_SECONDS
+from kvd.net.listeners.listeners import endpoint
 from kvd.net.tls.certificates import BOTH, issue
 from kvd.net.tls.material import days_left, utc_now
 from kvd.net.tls.port import TlsPort

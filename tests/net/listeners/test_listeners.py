@@ -7,11 +7,6 @@ import errno
 
 import pytest
 from twisted.internet.defer import succeed
-from twisted.internet.endpoints import (
-    HostnameEndpoint,
-    TCP4ClientEndpoint,
-    TCP6ClientEndpoint,
-)
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol
@@ -124,16 +119,17 @@ def test_ipv6_address_with_a_zone_can_be_listened_on():
 
 
 @pytest.mark.parametrize(
-    ("url", "kind"),
+    ("url", "address"),
     [
-        ("http://10.0.0.1:5", TCP4ClientEndpoint),
-        ("http://localhost:5", TCP4ClientEndpoint),
-        ("http://[fe80::1]:5", TCP6ClientEndpoint),
-        ("http://name.example:5", HostnameEndpoint),
+        ("http://10.0.0.1:5", "10.0.0.1"),
+        ("http://localhost:5", "127.0.0.1"),
+        ("http://[fe80::1%25lo]:5", "fe80::1%lo"),
     ],
 )
-def test_endpoint_resolves_host_names_but_not_ip_addresses(url, kind):
-    assert type(endpoint(MemoryReactorClock(), url)) is kind
+def test_endpoint_connects_to_an_ip_address_without_a_lookup(url, address):
+    reactor = MemoryReactorClock()
+    endpoint(reactor, url).connect(Factory())
+    assert [client[:2] for client in reactor.tcpClients] == [(address, 5)]
 
 
 @pytest.mark.parametrize("url", ["https://a:5", "http://a", "http://:5", "nonsense"])

@@ -7,13 +7,13 @@ from datetime import timedelta
 
 import attrs
 import pytest
-from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.testing import MemoryReactorClock
 from twisted.logger import capturedLogs, formatEvent, globalLogPublisher
 
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.certificate_names import certificate_hosts
+from kvd.net.hosts import HostEndpoint
 from kvd.net.listeners.tls import TlsManager
 from kvd.net.tls.certificates import CLIENT, SERVER, issue, make_ca
 from kvd.net.tls.material import utc_now
@@ -225,7 +225,7 @@ def test_all_invalid_tls_files_are_reported_together(config):
 def test_peer_endpoint_uses_tls_according_to_url_scheme(config):
     secured = make_port_tls(config)
     plain = secured.connect("http://127.0.0.1:2380")
-    assert isinstance(plain, TCP4ClientEndpoint)
+    assert isinstance(plain, HostEndpoint)
     secure = secured.connect("https://127.0.0.1:2380")
     assert secure._host == "127.0.0.1"
     with pytest.raises(ValueError, match="expected an http URL"):
