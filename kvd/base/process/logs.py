@@ -3,7 +3,9 @@ Configures the server log: levels, outputs and formats.
 
 ::
 
-    Logger -> Twisted's publisher -> per-component level filter -> each output
+    Logger -> Twisted's publisher -> per-component level filter -> queue -> thread
+
+Each output has its own queue and thread, so a blocked one delays nothing else.
 
 Control characters are escaped, so names chosen by clients or members cannot forge log
 lines.
@@ -11,12 +13,14 @@ lines.
 
 from __future__ import annotations
 
+import atexit
 import json
 import os
 import platform
 import sys
+import time
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import IO, Any, Final
 
@@ -41,6 +45,7 @@ import twisted
 from kvd.base import value_class
 from kvd.base.class_logger import ClassLogger
 from kvd.base.gocompat.strings import printable
+from kvd.base.process.log_writer import LogWriter
 from kvd.base.twisted_compat import log_observers
 from kvd.errors import ConfigError
 
@@ -115,6 +120,8 @@ _ETCD_PACKAGES: Final = {
 _EVERY_PACKAGE: Final = "*"
 _DEFAULT: Final = "default"
 _STRUCTURED: Final = "zap"
+EXIT_SECONDS: Final = 2.0
+"""How long an exiting process waits for its last log lines to be written."""
 
 # Twisted's log levels come from the constantly library, which has no type annotations.
 _Level = Any
@@ -157,6 +164,7 @@ class Outputs:
 
     :ivar open: opens a file for appending.
     :ivar open_again: redirects an open file to whichever file now has its path.
+    :ivar writer: wraps an observer, so that it cannot block its callers.
     """
 
     streams: Mapping[str, IO[str] | None] = attrs.field(
@@ -169,6 +177,7 @@ class Outputs:
     )
     open: Callable[[str], IO[str]] = _open_to_append
     open_again: Callable[[str, IO[str]], None] = _reopen_file
+    writer: Callable[[ILogObserver], LogWriter] = LogWriter
 
 
 def stderr_log_observer() -> ILogObserver:
@@ -264,6 +273,7 @@ class Logs:
         self._available = available if available is not None else Outputs()
         self._publisher = publisher
         self._files: dict[str, IO[str]] = {}  # The open log files, keyed by path.
+        self._writers: list[tuple[str, LogWriter]] = []  # with the name of each output
         self._levels = _ComponentLevels()
         self.set_level(level)
         for package, word in package_levels:
@@ -273,31 +283,54 @@ class Logs:
         """
         Switch from ``twistd``'s log observer to the configured outputs.
 
-        :raises ConfigError: an output file cannot be opened. Logging is then unchanged.
+        :raises ConfigError: an output file cannot be opened. ``twistd``'s observer is
+            then the only output.
         """
         before = log_observers(self._publisher)
+        default = [(_DEFAULT, _ControlCharacterEscaper(old)) for old in before]
         keep = _DEFAULT in self._outputs and not self._structured
-        observers = [
-            *map(_ControlCharacterEscaper, before if keep else ()),
-            *self._open_outputs(),
-        ]
+        try:
+            opened = self._open_outputs()
+        except ConfigError:
+            self._replace_observers(before, default)
+            raise
+        self._replace_observers(before, [*(default if keep else ()), *opened])
+
+    def _replace_observers(
+        self, before: list[ILogObserver], outputs: Sequence[tuple[str, ILogObserver]]
+    ) -> None:
         for observer in before:
             self._publisher.removeObserver(observer)
-        for observer in observers:
-            self._publisher.addObserver(FilteringLogObserver(observer, [self._levels]))
+        for name, observer in outputs:
+            writer = self._available.writer(observer)
+            writer.start()
+            self._writers.append((name, writer))
+            self._publisher.addObserver(FilteringLogObserver(writer, [self._levels]))
+        atexit.register(self._flush_at_exit)
+
+    def _flush_at_exit(self) -> None:
+        deadline = time.monotonic() + EXIT_SECONDS
+        flushed = [writer.flush(deadline) for _, writer in self._writers]
+        if not all(flushed):
+            # Python would flush these, but a blocked thread may hold their lock.
+            vars(sys).update(__stdout__=None, __stderr__=None)
 
     def reopen(self) -> None:
         """Reopen the log files, for example after logrotate has renamed them."""
-        for path, file in self._files.items():
-            try:
-                self._available.open_again(path, file)
-            except OSError as error:
-                self._log.error(
-                    "log-outputs: cannot reopen {path}, still writing to the old "
-                    "file: {why}",
-                    path=path,
-                    why=error.strerror or error,
-                )
+        for name, writer in self._writers:
+            if name in self._files:
+                writer.call(partial(self._reopen, name))
+
+    def _reopen(self, path: str) -> None:
+        try:
+            self._available.open_again(path, self._files[path])
+        except OSError as error:
+            self._log.error(
+                "log-outputs: cannot reopen {path}, still writing to the old file: "
+                "{why}",
+                path=path,
+                why=error.strerror or error,
+            )
 
     def set_level(self, word: str) -> None:
         """
@@ -321,8 +354,8 @@ class Logs:
         for name in names:
             self._levels.setLogLevelForNamespace(name, level)
 
-    def _open_outputs(self) -> list[ILogObserver]:
-        observers: list[ILogObserver] = []
+    def _open_outputs(self) -> list[tuple[str, ILogObserver]]:
+        observers: list[tuple[str, ILogObserver]] = []
         problems = []
         for output in dict.fromkeys(self._outputs):
             name = "stderr" if output == _DEFAULT else output
@@ -337,11 +370,12 @@ class Logs:
                     "expected default, stdout, stderr or a file"
                 )
                 continue
-            observers.append(
+            observer: ILogObserver = (
                 FileLogObserver(file, format_json_event)
                 if self._structured
                 else _ControlCharacterEscaper(LineObserver(file))
             )
+            observers.append((name, observer))
         if problems:
             raise ConfigError(problems)
         return observers

@@ -16,10 +16,12 @@ from twisted.logger import Logger, LogLevel, LogPublisher, globalLogPublisher
 from kvd.base.process.descriptors import ConnectionLimits, ResourceLimits
 from kvd.base.process.exit_status import ExitStatus, exit_after_shutdown
 from kvd.base.process.host import Embedded, StallWatchdog, Standalone
+from kvd.base.process.log_writer import LogWriter
 from kvd.base.process.logs import Logs, Outputs
 from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.errors import ConfigError
 from tests.base.process.descriptors_helpers import Descriptors
+from tests.base.process.log_helpers import ImmediateWriter
 
 
 def test_watchdog_measures_reactor_stalls():
@@ -101,13 +103,15 @@ class FakeReactor(Clock):
 def exit_statuses(monkeypatch):
     """The statuses that the process was told to exit with."""
     statuses = []
-    monkeypatch.setattr(atexit, "register", lambda _, status: statuses.append(status))
+    monkeypatch.setattr(atexit, "register", lambda _, *status: statuses.extend(status))
     return statuses
 
 
 @pytest.fixture
-def restore_process():
+def restore_process(monkeypatch):
     """Restore the process-wide settings that ``Standalone`` changes."""
+    monkeypatch.setattr(LogWriter, "start", ImmediateWriter.start)
+    monkeypatch.setattr(LogWriter, "call", ImmediateWriter.call)
     switch, thresholds = sys.getswitchinterval(), gc.get_threshold()
     observers = list(globalLogPublisher._observers)
     callbacks = list(gc.callbacks)
@@ -292,7 +296,7 @@ def test_embedded_member_does_not_change_process_settings():
 def test_log_level_can_be_changed_at_runtime():
     seen = []
     publisher = LogPublisher(seen.append)
-    logs = Logs(publisher=publisher)
+    logs = Logs(available=Outputs(writer=ImmediateWriter), publisher=publisher)
     logs.begin()
     process = Standalone(FakeReactor(), logs=logs)
     log = Logger(namespace="kvd.x", observer=publisher)

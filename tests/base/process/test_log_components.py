@@ -10,6 +10,7 @@ import pytest
 from twisted.logger import Logger, LogPublisher
 
 from kvd.base.process.logs import COMPONENTS, Logs, Outputs
+from tests.base.process.log_helpers import ImmediateWriter
 
 PACKAGES = {component: package for package, component in COMPONENTS.items()}
 PACKAGES["server"] = "kvd.server"
@@ -30,7 +31,7 @@ def debug_lines(option: str, form: str = "capnslog") -> list[str]:
         package_levels=[(option, "debug")],
         form=form,
         outputs=["stderr"],
-        available=Outputs(streams={"stderr": output}),
+        available=Outputs(streams={"stderr": output}, writer=ImmediateWriter),
         publisher=publisher,
     ).begin()
     for package in PACKAGES.values():

@@ -19,6 +19,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.process.logs import LineObserver, Logs, Outputs
 from kvd.errors import ConfigError
+from tests.base.process.log_helpers import ImmediateWriter
 
 
 class LogHarness:
@@ -37,7 +38,9 @@ class LogHarness:
 
     def begin(self, **options):
         logs = Logs(
-            available=Outputs(streams=self.streams, open=self.open),
+            available=Outputs(
+                streams=self.streams, open=self.open, writer=ImmediateWriter
+            ),
             publisher=self.publisher,
             **options,
         )
@@ -189,7 +192,7 @@ def test_zap_format_writes_one_json_object_per_line(harness):
     assert "ValueError" in second["stacktrace"]
 
 
-def test_unwritable_log_file_leaves_logging_unchanged(harness):
+def test_unwritable_log_file_leaves_only_the_default_output(harness):
     with pytest.raises(ConfigError) as caught:
         harness.begin(outputs=("/none/a", "stderr", "/none/b"))
     assert caught.value.problems == tuple(
@@ -201,17 +204,15 @@ def test_unwritable_log_file_leaves_logging_unchanged(harness):
     assert harness.seen() == ["hello"]
 
 
-def test_existing_log_file_is_appended_to(tmp_path):
+def test_existing_log_file_is_appended_to(tmp_path, outputs):
     path = tmp_path / "log"
     path.write_text("before\n")
     publisher = LogPublisher()
-    Logs(outputs=(str(path),), publisher=publisher).begin()
+    Logs(outputs=(str(path),), available=outputs, publisher=publisher).begin()
     Logger("kvd", observer=publisher).info("after")
     before, after = path.read_text().splitlines()
     assert before == "before"
     assert after.endswith(" info  kvd: after")
-    for observer in list(publisher._observers):
-        observer._observer._observer._file.close()
 
 
 @pytest.fixture
@@ -223,7 +224,7 @@ def outputs():
         files.append(Outputs().open(path))
         return files[-1]
 
-    yield Outputs(streams={"stderr": io.StringIO()}, open=open_)
+    yield Outputs(streams={"stderr": io.StringIO()}, open=open_, writer=ImmediateWriter)
     for file in files:
         file.close()
 
