@@ -30,6 +30,7 @@ from kvd.config.values import (
     FeatureGates,
     InitialCluster,
     Integer,
+    LogLevelName,
     MemberName,
     Milliseconds,
     PackageLevels,
@@ -288,7 +289,7 @@ class Config:
     )
     log_level: str = etcd_option(
         "info",
-        Choice(("debug", "info", "warn", "error", "panic", "fatal")),
+        LogLevelName(("debug", "info", "warn", "error", "panic", "fatal")),
         "minimum severity of messages in the server log",
     )
     debug: bool = etcd_option(

@@ -252,6 +252,13 @@ class Choice(ValueType):
         return text
 
 
+class LogLevelName(Choice):
+    """Parses a log level in any case, as etcd does."""
+
+    def parse(self, text: str) -> str:
+        return super().parse(text.lower())
+
+
 @attrs.frozen
 class Milliseconds(ValueType):
     """
@@ -435,9 +442,7 @@ class Urls(ValueType):
                 check_peer_url(url, bind=self.bind)
             else:
                 check_url(url, bind=self.bind, any_port=self.any_port)
-        if len(set(urls)) != len(urls):
-            raise ValueError("the list contains the same URL more than once")
-        return urls
+        return tuple(dict.fromkeys(urls))  # A template may yield one URL twice.
 
 
 class InitialCluster(ValueType):

@@ -110,7 +110,6 @@ def test_urls_are_kept_as_given():
         ("http://:1", "expected IP in URL for binding"),
         ("http://127.0.0.1:1\x7f", "without spaces or control characters"),
         ("", "expected at least one URL"),
-        ("http://127.0.0.1:1,http://127.0.0.1:1", "the same URL more than once"),
     ],
 )
 def test_invalid_listen_url_is_named_in_the_error(url, output):

@@ -872,3 +872,15 @@ def test_proxy_timeouts_default_to_etcd_values():
     assert config.proxy_dial_timeout == 1000
     assert config.proxy_write_timeout == 5000
     assert config.proxy_read_timeout == 0
+
+
+def test_repeated_url_counts_once_as_in_etcd():
+    urls = "http://127.0.0.1:1,http://[::1]:1,http://127.0.0.1:1"
+    file = f"listen-client-urls: {urls}\nadvertise-client-urls: {urls}\n"
+    config = load_config(file).config
+    assert config.listen_client_urls == ("http://127.0.0.1:1", "http://[::1]:1")
+    assert config.advertise_client_urls == config.listen_client_urls
+
+
+def test_log_level_is_case_insensitive_as_in_etcd():
+    assert load_config("log-level: WARN\n").config.log_level == "warn"
