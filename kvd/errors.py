@@ -113,7 +113,8 @@ class PeerError(KvdError):
 
 MISSING_DATA_ADVICE: Final = (
     ", but this member has no data. Check that data-dir is correct and mounted. If "
-    "the data is lost, remove the member, add it again, and start it with "
+    "only its file member/folder was moved, put that back. If the data is lost, "
+    "remove the member, add it again, and start it with "
     "initial-cluster-state: existing. Never start it from an older copy of its data "
     "(docs/operations/cluster-setup.rst, Replacing a lost disk)"
 )
@@ -147,6 +148,10 @@ class StorageError(KvdError):
 
 class CorruptionError(StorageError):
     """A file that the member requires is missing or corrupt."""
+
+
+class FileLost(StorageError):
+    """A file is missing or corrupt, but the running member can continue without it."""
 
 
 class DiskFull(StorageError):

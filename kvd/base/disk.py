@@ -107,7 +107,8 @@ class Disk(ReadableDisk, Protocol):
         The rename is durable only after ``sync_directory``.
         """
 
-    def remove(self, path: str) -> None: ...
+    def remove(self, path: str) -> None:
+        """Delete a file, unless it is already gone."""
 
     def exists(self, path: str) -> bool: ...
 
@@ -333,7 +334,8 @@ class RealDisk:
         os.rename(old, new)
 
     def remove(self, path: str) -> None:
-        os.unlink(path)
+        with suppress(FileNotFoundError):
+            os.unlink(path)
 
     def file_id(self, path: str) -> bytes:
         # Inode numbers are reused, but no copying tool can set the change time.

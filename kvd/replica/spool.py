@@ -247,7 +247,7 @@ class Spool:
 
     def _on_read(self, result: bytes | Failure, block: _Block) -> None:
         if isinstance(result, Failure):
-            self.abort("its temporary file is unreadable")
+            self.abort(f"its temporary file is unreadable: {result.getErrorMessage()}")
         else:
             block.data = result
 

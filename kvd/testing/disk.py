@@ -147,9 +147,9 @@ class SimulatedDisk:
     def remove(self, path: str) -> None:
         if path in self._directories:
             raise IsADirectoryError(errno.EISDIR, "is a directory", path)
-        self._find_inode(path, changes=True)
-        directory, name = _split_path(path)
-        self._directories[directory].change({name: None})
+        if self.exists(path):
+            directory, name = self._resolve_parent(path, changes=True)
+            directory.change({name: None})
 
     def file_id(self, path: str) -> bytes:
         return b"%020d" % id(self._find_inode(path))

@@ -309,8 +309,7 @@ class Autopilot:
         """
         Start autopilot's periodic tasks. Call this before accepting peer connections.
         """
-        if self._disk.exists(self._leave_path):
-            self._disk.remove(self._leave_path)
+        self._disk.remove(self._leave_path)
         self._manager = manager = MembershipManager(
             components=components,
             record=attrs.evolve(

@@ -344,8 +344,7 @@ class _BackupTarget:
         remove_files(disk, data.wal_dir, (WAL_SUFFIX, TEMPORARY))
         remove_files(disk, data.snap_dir, (SNAPSHOT_SUFFIX, TEMPORARY))
         for path in (data.identity_path, data.identity_path + TEMPORARY):
-            if disk.exists(path):
-                disk.remove(path)
+            disk.remove(path)
 
 
 def _batch_entries(entries: Sequence[Entry]) -> Iterator[tuple[Entry, ...]]:

@@ -54,7 +54,7 @@ class SnapshotWriter(Protocol):
     """
     Writes a snapshot to a temporary file, which ``commit`` makes durable.
 
-    If ``write`` or ``commit`` fails for lack of disk space, the partial file has been
+    If ``write`` or ``commit`` fails with a recoverable error, the partial file has been
     deleted and the writer must not be used again.
     """
 
@@ -111,8 +111,13 @@ class Persistence(Protocol):
 
     Deferreds fire in call order, and always in a later reactor iteration. After a
     :class:`kvd.errors.StorageError`, all later calls fail too. The only recoverable
-    errors are a lack of disk space, and those of ``read_entries``.
+    errors are a lack of disk space, :class:`kvd.errors.FileLost`, and those of
+    ``read_entries``.
     """
+
+    @property
+    def repair_index(self) -> int:
+        """The least index of a snapshot that would replace lost files, or 0 if none."""
 
     def save_with_callback(
         self,
@@ -193,7 +198,7 @@ class Persistence(Protocol):
         """Mark the data directory as unsafe, so that kvd will not start from it."""
 
     def enforce_budget(self, applied_index: int) -> Deferred[DiskUsage]:
-        """Delete the obsolete files that exceed the budget, and measure the disks."""
+        """Look for lost files, delete those over budget, and measure the disks."""
 
 
 class Transport(Protocol):

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.completion import completion_of
 from kvd.base.histogram import Histogram, exponential_bounds
-from kvd.errors import InsufficientDiskSpace
+from kvd.errors import FileLost, InsufficientDiskSpace
 from kvd.raft.messages import SnapshotMeta
 from kvd.raft.progress import ProgressState
 from kvd.replica.node.context import NodeContext
@@ -119,14 +119,18 @@ class Snapshotter:
 
     @property
     def is_blocking_follower(self) -> bool:
-        """Whether a follower waits for a snapshot that does not fit on this disk."""
-        return self.is_out_of_space and self._running is None and self._is_awaited()
+        """Whether a follower may need a snapshot that does not fit on this disk."""
+        if not self.is_out_of_space or self._running is not None:
+            return False
+        return self._persistence.repair_index > 0 or self._is_awaited()
 
     def decide(self) -> SnapshotDecision:
         """Decide whether to start a snapshot. Every run of the Ready loop does."""
         since = self.newest.index if self.newest is not None else 0
         applied, usage = self._raft.applied_index, self._disk_space.usage
-        if self._running is not None or applied <= since or usage is None:
+        is_repair = 0 < self._persistence.repair_index <= applied
+        is_outdated = applied > since or is_repair
+        if self._running is not None or not is_outdated or usage is None:
             return SnapshotDecision.SKIP
         size = self._raft.log.bytes_up_to(applied) - self._newest_end
         is_measured, self._usage = usage is not self._usage, usage
@@ -138,14 +142,14 @@ class Snapshotter:
             newest_bytes=self.newest_bytes,
             is_idle=is_measured and self._is_log_idle(since, size),
         )
-        is_awaited = self._is_awaited()
+        is_awaited = is_repair or self._is_awaited()
         if not (is_measured or is_wanted or is_awaited):
             return SnapshotDecision.SKIP
         # A snapshot would slow down the replay of the WAL, and be outdated by it.
         is_replaying = applied < self._recovered_commit
         if (
             (is_replaying and self.newest_bytes > SMALL_SNAPSHOT_BYTES)
-            or usage.newest_index < since
+            or (usage.newest_index < since and not is_repair)
             or self._clock.seconds() < self._not_before
         ):
             return SnapshotDecision.SKIP
@@ -313,11 +317,14 @@ class Snapshotter:
                 await writer.abort()
                 return
             await writer.commit()
-        except InsufficientDiskSpace:
+        except (InsufficientDiskSpace, FileLost) as error:
             delay = self._retry_seconds
             self._not_before = self._clock.seconds() + delay
             self._retry_seconds = min(2 * delay, NO_SPACE_RETRY_SECONDS_MAX)
-            self.postpone()
+            if isinstance(error, FileLost):
+                _log.error("{error}; taking the snapshot again", error=error)
+            else:
+                self.postpone()
             return
         finally:
             # The chunks pin history, and a traceback may keep this frame alive.

@@ -102,6 +102,14 @@ def rename_file(disk: Disk, old: str, new: str) -> None:
         raise storage_error_from(error, old) from error
 
 
+def file_size(disk: Disk, path: str) -> int:
+    """Return the size of a file, or 0 if it is missing or inaccessible."""
+    try:
+        return disk.size(path)
+    except OSError:
+        return 0
+
+
 class DataDir:
     """
     A member's data directory and its locks. Methods block, so use the disk thread.

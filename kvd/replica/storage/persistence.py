@@ -6,9 +6,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from twisted.internet.defer import Deferred, succeed
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zlib_ng.zlib_ng import crc32
 
@@ -16,6 +17,7 @@ from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import DISK_FULL, AppendFile, Disk
 from kvd.errors import (
     DiskFull,
+    FileLost,
     InsufficientDiskSpace,
     InvariantViolated,
     KvdError,
@@ -34,6 +36,7 @@ from kvd.replica.storage.data_dir import (
 from kvd.replica.storage.directory_identity import DirectoryIdentity
 from kvd.replica.storage.records import RaftStateRecord, SnapshotReference
 from kvd.replica.storage.snapshots import (
+    MISSING,
     READ_BYTES_MAX,
     SnapshotDirectory,
     SnapshotFile,
@@ -46,6 +49,7 @@ from kvd.replica.storage.worker import Worker, WorkerLoad
 from kvd.store.membership.directory_ids import InitialMembers
 
 T = TypeVar("T")
+_log: Final = Logger(__name__)
 _SPOOL_SYNC_BLOCKS = 8
 
 
@@ -55,7 +59,7 @@ class Storage:
 
     Long operations are split into small jobs, so a WAL write waits for at most one of
     them. After the first failure all calls fail, because the state of the disk is
-    unknown until a restart.
+    unknown until a restart. ``InsufficientDiskSpace`` and ``FileLost`` are exempt.
 
     :ivar is_out_of_space: whether the last snapshot failed for lack of disk space.
     """
@@ -87,6 +91,10 @@ class Storage:
         self.space = SpaceManager(disk, data, snapshots, settings.reserve_bytes)
 
     # -- Persistence ------------------------------------------------------------
+
+    @property
+    def repair_index(self) -> int:
+        return self._snapshots.repair_index
 
     def save(
         self,
@@ -275,18 +283,11 @@ class Storage:
         while await self.run(self._snapshots.purge):
             pass
 
-    def unpin_snapshot(self, file: SnapshotFile) -> None:
-        self._snapshots.unpin(file)
-
     def run_cleanup_job(self, job: Callable[[], None]) -> Deferred[None]:
         """Run a cleanup job even after a storage failure, and ignore its I/O errors."""
         done = self.submit(job)
         done.addErrback(_ignore_cleanup_failure)
         return done
-
-    def read(self, file: SnapshotFile, offset: int, size: int) -> bytes:
-        """Read a chunk of a snapshot's content. Runs on the disk thread."""
-        return read_snapshot_chunk(self._disk, file, offset, size)
 
     # -- Jobs that run on the disk thread ----------------------------------------------
 
@@ -299,7 +300,7 @@ class Storage:
             )
         try:
             return job(*args)
-        except InsufficientDiskSpace:
+        except (InsufficientDiskSpace, FileLost):
             raise
         except OSError as error:
             failed = storage_error_from(error)
@@ -360,18 +361,22 @@ class Storage:
             raise
 
     def _release_wal_segments(self, index: int) -> None:
-        newest = self._snapshots.newest
         invariant(
-            index <= (0 if newest is None else newest.meta.index),
+            index <= self._snapshots.covered_index,
             "cannot release WAL entries that no durable snapshot covers",
         )
         self._require_wal().allow_purge_through(index)
 
-    def _pin_newest_snapshot(self) -> SnapshotFile | None:
-        newest = self._snapshots.newest
-        if newest is not None:
-            self._snapshots.pin(newest)
-        return newest
+    def _check_files_and_enforce_budget(self, applied_index: int) -> DiskUsage | None:
+        # The check comes first, since a lost file cannot make its fallback obsolete.
+        wal, snapshots = self._require_wal(), self._snapshots
+        snapshots.check_newest()
+        lost = wal.find_lost_segment(snapshots.covered_index)
+        if lost is not None:
+            path, index = lost
+            snapshots.repair_index = max(snapshots.covered_index, index)
+            raise FileLost(MISSING, path=path)
+        return self.space.enforce_budget(wal, applied_index)
 
     def _close_files(self) -> None:
         if not self._failure and self._wal is not None:
@@ -385,11 +390,15 @@ class Storage:
     # -- Operations that consist of several jobs ---------------------------------------
 
     async def _enforce_budget(self, applied_index: int) -> DiskUsage:
-        wal = self._require_wal()
-        while True:
-            usage = await self.run(self.space.enforce_budget, wal, applied_index)
-            if usage is not None:
-                return usage
+        usage: DiskUsage | None = None
+        while usage is None:
+            try:
+                usage = await self.run(
+                    self._check_files_and_enforce_budget, applied_index
+                )
+            except FileLost as error:
+                _log.error("{error}; taking a new snapshot to replace it", error=error)
+        return usage
 
     async def _compact(self, index: int) -> None:
         await self.run(self._release_wal_segments, index)
@@ -398,10 +407,10 @@ class Storage:
         await self.purge_old_snapshots()
 
     async def _open_snapshot(self) -> SnapshotReader:
-        file = await self.run(self._pin_newest_snapshot)
+        file = await self.run(self._snapshots.pin_newest)
         if file is None:
             raise StorageError("no snapshot file was found", path=self._data.snap_dir)
-        return SnapshotFileReader(self, file)
+        return SnapshotFileReader(self, self._disk, self._snapshots, file)
 
     async def _close(self) -> None:
         if not self._closed:
@@ -477,6 +486,9 @@ class SnapshotFileWriter:
         try:
             self._storage.make_space(size)
             yield
+        except FileLost:
+            self._discard_snapshot_file()
+            raise
         except (InsufficientDiskSpace, DiskFull, OSError) as error:
             if isinstance(error, OSError) and error.errno not in DISK_FULL:
                 raise
@@ -517,8 +529,16 @@ class SnapshotFileReader:
     Reads a snapshot file on the disk thread, and verifies its checksum at the end.
     """
 
-    def __init__(self, storage: Storage, file: SnapshotFile) -> None:
+    def __init__(
+        self,
+        storage: Storage,
+        disk: Disk,
+        snapshots: SnapshotDirectory,
+        file: SnapshotFile,
+    ) -> None:
         self._storage = storage
+        self._disk = disk
+        self._snapshots = snapshots
         self._file = file
         self._offset = 0
         self._crc = 0
@@ -532,11 +552,18 @@ class SnapshotFileReader:
     def close(self) -> None:
         if self._open:
             self._open = False
-            self._storage.unpin_snapshot(self._file)
+            self._snapshots.unpin(self._file)
 
     def _read(self, size: int) -> bytes:
+        try:
+            return self._read_and_verify(size)
+        except StorageError as error:
+            self._snapshots.record_loss(self._file)
+            raise FileLost(error.problem, path=error.path) from error
+
+    def _read_and_verify(self, size: int) -> bytes:
         file = self._file
-        data = self._storage.read(file, self._offset, size)
+        data = read_snapshot_chunk(self._disk, file, self._offset, size)
         self._offset += len(data)
         self._crc = crc32(data, self._crc)
         if self._offset == file.size and self._crc != file.crc:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Sequence
+from itertools import pairwise
 from typing import Final
 
 from kvd.base.atomic_file import TEMPORARY
@@ -85,6 +86,12 @@ class WalReplay:
         for segment in self.segments[:position]:
             # This segment is skipped, because the snapshot covers all of its entries.
             segment.max_index = self._snapshot_index
+        for previous, segment in pairwise(self.segments[position:]):
+            if segment.sequence != previous.sequence + 1:
+                raise CorruptionError(
+                    f"the previous WAL segment, {previous.sequence + 1:x}, is missing",
+                    path=segment.path,
+                )
         first = True
         while position < len(self.segments):
             last = position == len(self.segments) - 1

@@ -87,7 +87,7 @@ def list_segments(directory: str, names: Sequence[str]) -> list[Segment]:
     List the WAL segments in order, without reading them.
 
     :param names: the sorted file names in the WAL directory.
-    :raises StorageError: a segment is missing from the sequence, or a file is unknown.
+    :raises StorageError: a file is unknown.
     """
     segments: list[Segment] = []
     for name in names:
@@ -101,11 +101,6 @@ def list_segments(directory: str, names: Sequence[str]) -> list[Segment]:
         if sequence < 0 or name != segment_name(sequence, first_index):
             raise StorageError(
                 "unexpected file in the WAL directory; move it elsewhere", path=path
-            )
-        if segments and sequence != segments[-1].sequence + 1:
-            missing = segments[-1].sequence + 1
-            raise CorruptionError(
-                f"the previous WAL segment, {missing:x}, is missing", path=path
             )
         segments.append(Segment(sequence, first_index, path))
     return segments

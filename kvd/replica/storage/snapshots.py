@@ -7,6 +7,7 @@ Writes, verifies and purges a member's snapshot files.
     <index>-<term>.received      from the leader; durable, but not installed yet
     <index>-<term>.snap          durable and in use
     <index>-<term>.snap.damaged  found corrupt at startup; kept for the operator
+    <index>-<term>.snap.broken   renamed by ``etcdctl backup``; renamed back at startup
 """
 
 from __future__ import annotations
@@ -19,15 +20,22 @@ from zlib_ng.zlib_ng import crc32
 
 from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import AppendFile, Disk, ReadableDisk
-from kvd.errors import StorageError, invariant
+from kvd.errors import FileLost, StorageError, invariant
 from kvd.raft.messages import Configuration, SnapshotMeta
-from kvd.replica.storage.data_dir import Identity, rename_file
+from kvd.replica.storage.data_dir import (
+    Identity,
+    file_size,
+    rename_file,
+    storage_error_from,
+)
 from kvd.replica.storage.records import FORMAT_VERSION, CorruptDataError, check_magic
 from kvd.replica.storage.segments import BufferedFile
 
 SNAPSHOT_SUFFIX = ".snap"
 RECEIVED_SUFFIX = ".received"
 CORRUPT_SUFFIX = ".damaged"
+# etcd's tools append this to the name of every snapshot that they cannot parse.
+_BROKEN_SUFFIX = ".broken"
 SNAPSHOT_MAGIC = b"\x89kvdsnp\n"
 READ_BYTES_MAX = 1 << 20
 # Fsync a snapshot file after every this many bytes. WAL writes share the disk thread,
@@ -38,6 +46,7 @@ SYNC_BYTES = 1 << 20
 # the WAL reaches back only to the second newest.
 KEPT_BYTES_MAX = 64 << 20
 _USEFUL_SNAPSHOTS = 2
+MISSING = "the file is missing or truncated"
 
 # The snapshot file header. Its fields and their sizes in bytes are magic:8 version:4
 # header_length:4 member_id:8 cluster_id:8 index:8 term:8 origin:1 zeros:3 voter_count:4
@@ -196,10 +205,13 @@ def read_snapshot_chunk(
     """
     Read up to ``size`` bytes of a snapshot's content, fewer only at its end.
 
-    :raises StorageError: the file ends early.
+    :raises StorageError: the file is unreadable, or ends early.
     """
     size = min(size, file.size - offset)
-    data = disk.read(file.path, file.content_at + offset, size)
+    try:
+        data = disk.read(file.path, file.content_at + offset, size)
+    except OSError as reason:
+        raise storage_error_from(reason, file.path) from reason
     if len(data) != size:
         raise StorageError("the file is truncated", path=file.path, offset=offset)
     return data
@@ -281,10 +293,15 @@ class TemporarySnapshotFile:
     def rename_to_final_name(self, directory: str) -> SnapshotFile:
         """
         Durably rename the finished snapshot from its temporary name to its final one.
+
+        :raises FileLost: the temporary file was deleted or truncated.
         """
+        content_at = len(self._header)
+        size = content_at + self._size + TRAILER_BYTES
+        if file_size(self._disk, self._temporary) < size:
+            raise FileLost(MISSING, path=self._temporary)
         rename_file(self._disk, self._temporary, self.path)
         self._disk.sync_directory(directory)
-        content_at = len(self._header)
         return SnapshotFile(
             self.path, self.meta, self.own, content_at, self._size, self._crc
         )
@@ -307,6 +324,8 @@ class SnapshotDirectory:
 
     :ivar files: the validated or newly written snapshots, oldest first.
     :ivar corrupt: the paths of corrupt snapshots that have not been renamed yet.
+    :ivar repair_index: a lost file makes recovery doubtful until there is a snapshot at
+        this index or later. It is 0 if nothing is lost.
     """
 
     def __init__(self, disk: Disk, directory: str, *, keep: int) -> None:
@@ -315,6 +334,9 @@ class SnapshotDirectory:
         self._drafts = 0
         self._received: dict[SnapshotMeta, SnapshotFile] = {}
         self._pinned: list[str] = []
+        # These stay on disk until they are replaced, since a read error may pass.
+        self._lost: list[SnapshotFile] = []
+        self.repair_index = 0
         self.directory = directory
         self.files: list[SnapshotFile] = []
         self.corrupt: list[str] = []
@@ -322,6 +344,11 @@ class SnapshotDirectory:
     @property
     def newest(self) -> SnapshotFile | None:
         return self.files[-1] if self.files else None
+
+    @property
+    def covered_index(self) -> int:
+        """The index of the newest snapshot, or of the one that is due to replace it."""
+        return max(self.repair_index, self.files[-1].meta.index if self.files else 0)
 
     @property
     def size(self) -> int:
@@ -344,16 +371,28 @@ class SnapshotDirectory:
 
         For each corrupt snapshot, a warning is added to ``notes``, and the file is
         remembered for :meth:`rename_corrupt_files`. Other problems raise
-        ``StorageError``.
+        ``StorageError``, unless a newer snapshot is valid.
         """
-        good: list[SnapshotFile] = []
         for name in self.names():
+            path = f"{self.directory}/{name}"
+            original = path.removesuffix(_BROKEN_SUFFIX)
+            if not self._disk.exists(original):
+                self._disk.rename(path, original)
+                notes.append(f"{path}: renamed back; etcd's tools cannot read kvd data")
+        good: list[SnapshotFile] = []
+        for name in [name for name in self.names() if name.endswith(SNAPSHOT_SUFFIX)]:
             path = f"{self.directory}/{name}"
             kept = name + CORRUPT_SUFFIX
             action = f"renaming it to {kept} and skipping it"
-            file = yield from check_snapshot_file(
-                self._disk, path, identity, notes, content=not good, action=action
-            )
+            try:
+                file = yield from check_snapshot_file(
+                    self._disk, path, identity, notes, content=not good, action=action
+                )
+            except StorageError as reason:
+                if not good:
+                    raise
+                notes.append(f"{reason}; skipping this obsolete snapshot")
+                continue
             if file is not None:
                 good.insert(0, file)
             else:
@@ -368,6 +407,22 @@ class SnapshotDirectory:
             self._disk.rename(path, path + CORRUPT_SUFFIX)
             self._disk.sync_directory(self.directory)
         self.corrupt.clear()
+
+    def check_newest(self) -> None:
+        """Raise ``FileLost`` if the newest snapshot was deleted or truncated."""
+        file = self.newest
+        if file is None:
+            return
+        size = file.content_at + file.size + TRAILER_BYTES
+        if file_size(self._disk, file.path) < size:
+            self.record_loss(file)
+            raise FileLost(MISSING, path=file.path)
+
+    def record_loss(self, file: SnapshotFile) -> None:
+        """Stop relying on a snapshot. Only the loss of the newest calls for another."""
+        if file is self.newest:
+            self.repair_index = self.covered_index
+            self._lost.append(self.files.pop())
 
     def start_snapshot_file(
         self, meta: SnapshotMeta, identity: Identity, *, own: bool
@@ -429,27 +484,47 @@ class SnapshotDirectory:
             keep = 1
         elif sum(file.size for file in self.files) > KEPT_BYTES_MAX:
             keep = min(keep, _USEFUL_SNAPSHOTS)
-        for file in self.files[:-keep]:
+        replaced = [file for file in self._lost if file.meta.index < newest.meta.index]
+        for file in replaced + self.files[:-keep]:
             if file.path not in self._pinned:
+                self._disk.remove(file.path + _BROKEN_SUFFIX)
                 self._disk.remove(file.path)
                 self._disk.sync_directory(self.directory)
-                self.files.remove(file)
+                self._forget(file.path)
                 return True
         return False
 
-    def pin(self, file: SnapshotFile) -> None:
-        """Protect a snapshot file from being purged while it is being read."""
-        self._pinned.append(file.path)
+    def pin_newest(self) -> SnapshotFile | None:
+        """
+        Return the newest snapshot, and protect it from being purged while it is read.
+
+        :raises FileLost: it is lost, and has not been replaced yet.
+        """
+        self.check_newest()
+        newest = self.newest
+        for file in self._lost:
+            if newest is None or newest.meta.index < file.meta.index:
+                raise FileLost("the file is lost, and not replaced yet", path=file.path)
+        if newest is not None:
+            self._pinned.append(newest.path)
+        return newest
 
     def unpin(self, file: SnapshotFile) -> None:
         self._pinned.remove(file.path)
 
+    def _forget(self, path: str) -> None:
+        self.files = [known for known in self.files if known.path != path]
+        self._lost = [known for known in self._lost if known.path != path]
+
     def _add_snapshot_file(self, file: SnapshotFile) -> None:
-        self.files = [known for known in self.files if known.path != file.path]
+        if file.meta.index >= self.repair_index:
+            self.repair_index = 0
+        self._forget(file.path)
         self.files.append(file)
         self.files.sort(key=lambda known: (known.meta.index, known.meta.term))
 
 
 def durable_snapshot_names(names: list[str]) -> list[str]:
     """Filter sorted file names down to the completed snapshots, newest first."""
-    return [name for name in reversed(names) if name.endswith(SNAPSHOT_SUFFIX)]
+    suffixes = (SNAPSHOT_SUFFIX, SNAPSHOT_SUFFIX + _BROKEN_SUFFIX)
+    return [name for name in reversed(names) if name.endswith(suffixes)]

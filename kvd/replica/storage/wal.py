@@ -4,12 +4,14 @@ The write-ahead log (WAL), which stores each batch of Raft state as one fsynced 
 
 from __future__ import annotations
 
+import errno
 import sys
 import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from typing import Final
 
 from kvd.base.atomic_file import TEMPORARY
@@ -21,6 +23,7 @@ from kvd.replica.node.settings import required_free_bytes
 from kvd.replica.storage.data_dir import (
     Identity,
     StorageSettings,
+    file_size,
     rename_file,
     storage_error_from,
 )
@@ -234,7 +237,7 @@ class Wal:
             else:
                 self._disk.create(path).close()
         except OSError as error:
-            if error.errno not in DISK_FULL:
+            if error.errno not in DISK_FULL | {errno.ENOENT}:
                 raise
             return
         self._synced_position = position
@@ -286,7 +289,7 @@ class Wal:
     @property
     def size(self) -> int:
         """The size of all segments, or 0 if none may ever be deleted."""
-        current = self._disk.size(self._segments[-1].path) if self._keep else 0
+        current = file_size(self._disk, self._segments[-1].path) if self._keep else 0
         return self.purgeable_bytes(sys.maxsize) + current
 
     def purgeable_bytes(self, index: int) -> int:
@@ -297,6 +300,26 @@ class Wal:
                 break
             size += segment.size
         return size
+
+    def find_lost_segment(self, snapshot_index: int) -> tuple[str, int] | None:
+        """
+        Find a segment that recovery needs, but that was deleted or truncated.
+
+        If that is the current segment, the WAL continues in a new one.
+
+        :returns: its path, and the index from which a snapshot makes it obsolete.
+        """
+        path = self._segments[-1].path
+        allocated = 0 if self._allocated_end == _UNALLOCATED else self._allocated_end
+        if not self._steps and file_size(self._disk, path) < max(self._size, allocated):
+            self.cut()
+            return path, self.state.last_index
+        for segment, following in pairwise(self._segments):
+            last = following.first_index - 1
+            is_needed = last > snapshot_index
+            if is_needed and file_size(self._disk, segment.path) < segment.size:
+                return segment.path, last
+        return None
 
     def allow_purge_through(self, index: int) -> None:
         """
@@ -319,7 +342,7 @@ class Wal:
         self.index.remove_segment(oldest.path)
         self._disk.remove(oldest.path)
         # Fsync each deletion, or a power failure could leave a gap in the segment
-        # sequence.
+        # sequence, which kvd 27.1.0 and older reject.
         self._disk.sync_directory(self._directory)
         del self._segments[0]
         return True

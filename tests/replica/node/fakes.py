@@ -69,6 +69,8 @@ class MemoryReader:
 class MemoryDisk:
     """An in-memory ``Persistence`` whose data survives a member's restart."""
 
+    repair_index = 0
+
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
         self.hard_state = HardState()

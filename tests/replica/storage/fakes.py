@@ -273,10 +273,10 @@ class FakeDisk:
             raise OSError(errno.ENOTEMPTY, "Directory not empty", path)
 
     def remove(self, path):
-        self.called("remove", path)
-        self.inode(path)
-        directory, name = self.locate(path)
-        directory.change({name: None})
+        if self.exists(path):
+            self.called("remove", path)
+            directory, name = self.locate(path)
+            directory.change({name: None})
 
     def file_id(self, path):
         return b"%020d" % id(self.inode(path))

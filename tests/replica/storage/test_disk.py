@@ -421,6 +421,11 @@ def test_files_are_opened_with_close_on_exec(disk, path, monkeypatch):
     assert all(flag & os.O_CLOEXEC for flag in flags)
 
 
+def test_removing_a_missing_file_succeeds(disk, path):
+    disk.remove(path)
+    assert not disk.exists(path)
+
+
 def test_released_lock_is_free_although_a_child_has_its_descriptors(disk, path):
     lock = disk.lock(path)
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=lock._descriptors):
