@@ -10,6 +10,7 @@ from __future__ import annotations
 import select
 import socket
 import ssl
+import struct
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -52,6 +53,7 @@ JSON: Final = "application/json"
 # Allow one heartbeat to be lost in an election, and the next to be late.
 _SILENCE_SECONDS_MAX: Final = 2.5 * HEARTBEAT_SECONDS
 _READ_BYTES: Final = 1 << 20
+_RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER is on, with a timeout of zero
 _PASSWORD_METHODS: Final = ("/authenticate", "/auth/user/add", "/auth/user/changepw")
 """The v3 methods whose requests contain a password, which must not be printed."""
 _CLOSED: Final = "the server closed the connection without a response"
@@ -180,6 +182,13 @@ class BlockingConnection(HTTPConnection):
         if self._response is not None:
             self._response.close()
         super().close()
+
+    def abort(self) -> None:
+        """Reset the connection, so that the member drops a write that it still has."""
+        if self._connected is not None:
+            with suppress(OSError):
+                self._connected.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+        self.close()
 
     def _dial(self) -> socket.socket:
         endpoint = self._endpoint
@@ -388,7 +397,7 @@ class BlockingTransport:
         try:
             yield progress
         except BaseException as error:
-            connection.close()
+            connection.abort()
             verdict = progress["verdict"]
             if isinstance(error, TimeoutError):
                 is_last = self._clock() >= due

@@ -116,3 +116,18 @@ def test_failed_response_closes_its_socket_without_the_garbage_collector(streame
         with accepted.result() as peer, suppress(ConnectionResetError):
             peer.settimeout(WAIT_TIMEOUT_SECONDS)
             assert peer.recv(1) == b"", kept_with_its_frames
+
+
+def test_request_that_times_out_resets_its_connection():
+    """A member still serves a write that is followed by an ordinary close."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        endpoint = parse_endpoint(f"http://127.0.0.1:{listener.getsockname()[1]}")
+        with pytest.raises(EndpointFailed, match="no response"):
+            make_transport(clock=lambda: 0.0).send(
+                endpoint, ClientRequest("PUT", "/v2/keys/a"), 0.3
+            )
+        peer, _ = listener.accept()
+        with peer, pytest.raises(ConnectionResetError):
+            peer.settimeout(WAIT_TIMEOUT_SECONDS)
+            while peer.recv(1000):
+                pass
