@@ -44,6 +44,23 @@ MEMBER_ID = 0xD15CD804F6DE6AAF
 CLUSTER_ID = 0xD141B266CA1A82CC
 
 
+class FakeProposals(list):
+    """The (Deferred, state machine, body) of each pending proposal, and their costs."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.costs: dict[Deferred, int] = {}
+
+    @property
+    def reserved_bytes(self) -> int:
+        self.costs = {key: cost for key, cost in self.costs.items() if not key.called}
+        return sum(self.costs.values())
+
+    def take(self) -> list[tuple[Deferred, str, bytes]]:
+        taken, self[:] = self[:], []
+        return taken
+
+
 class FakeMember:
     """A fake node that applies or fails pending proposals when the test says so."""
 
@@ -81,7 +98,7 @@ class FakeMember:
             transferring_to=0,
             progress=(ProgressStatus(0x1F, 5, 6, "probe", True, True, True),),
         )
-        self.proposals: list[tuple[Deferred, str, bytes]] = []
+        self.proposals = FakeProposals()
         self.observers: dict[Deferred, Callable | None] = {}
         self.reads: list[Deferred] = []
         self.changes: list[tuple[Deferred, ConfigChange]] = []
@@ -100,17 +117,17 @@ class FakeMember:
         return waiting
 
     def propose_with_listener(
-        self, listener, machine: str, body: bytes, observer=None
-    ) -> Deferred:
+        self, listener, machine: str, body: bytes, observer=None, cost=0
+    ) -> Callable[[], None]:
+        """Propose a request. It counts as sent, so withdrawing it does not end it."""
         if self.rejection is not None:
             raise self.rejection
-        return self.propose(machine, body, observer).addCallbacks(
+        waiting = self.propose(machine, body, observer).addCallbacks(
             listener.proposal_applied,
             lambda failure: listener.proposal_failed(failure.value),
         )
-
-    def abandon_proposal(self, proposal: Deferred) -> None:
-        proposal.cancel()
+        self.proposals.costs[waiting] = cost
+        return lambda: None if waiting.called else self._cancelled(waiting)
 
     def when_ready(self) -> Deferred:
         return succeed(None)
@@ -151,7 +168,7 @@ class FakeMember:
 
     def iterate(self, *, now_ns: int = NOW_NS) -> None:
         """Apply pending proposals, deliver their results, and notify watchers."""
-        proposals, self.proposals = self.proposals, []
+        proposals = self.proposals.take()
         reads, self.reads = self.reads, []
         responses = []
         for waiting, machine, body in proposals:
@@ -188,7 +205,7 @@ class FakeMember:
 
     def fail(self, error: KvdError) -> None:
         """Fail all pending proposals, reads and membership changes with this error."""
-        proposals, self.proposals = self.proposals, []
+        proposals = self.proposals.take()
         reads, self.reads = self.reads, []
         changes, self.changes = self.changes, []
         pending = [item for item, *_ in [*proposals, *changes]]

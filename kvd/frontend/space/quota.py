@@ -11,23 +11,32 @@ Enforces ``quota-backend-bytes``, so that only live data can fill the store. ::
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from kvd.base.timers import Timers
 from kvd.config import Config
-from kvd.errors import Unavailable, UnavailableReason
+from kvd.errors import KvdError, Unavailable, UnavailableReason
 from kvd.frontend.space.alarm import NoSpaceAlarm, is_nearly_full, propose_internal
 from kvd.frontend.space.garbage_collector import GarbageCollector
 from kvd.frontend.space.limit import QuotaLimit
 from kvd.frontend.space.policy import UNLIMITED
 from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
+from kvd.replica.node.interfaces import (
+    AppliedResult,
+    ApplyObserver,
+    ProposalListener,
+    Withdraw,
+)
 from kvd.replica.node.node import Node
+from kvd.replica.node.proposals import deferred_result, withdrawn_error
 from kvd.replica.spool import Spooler
 from kvd.store.mvcc.leases import LEASE_BYTES
 from kvd.store.mvcc.machine import V3
@@ -65,6 +74,27 @@ class _WaitingWrite(NamedTuple):
     cost: int
     flow: Flow | None
     deadline: float
+
+
+def _fail_delayed(failure: Failure, listener: ProposalListener) -> Withdraw:
+    """Report that a write which waited for space was not proposed."""
+    failure.trap(KvdError, CancelledError)  # type: ignore[no-untyped-call]
+    error = failure.value
+    listener.proposal_failed(
+        error if isinstance(error, KvdError) else withdrawn_error()
+    )
+    return lambda: None
+
+
+def _withdraw_delayed(submitted: Deferred[Withdraw]) -> None:
+    """Withdraw a write that waits for space, or that has been proposed since."""
+
+    def withdraw_proposal(withdraw: Withdraw) -> Withdraw:
+        withdraw()
+        return withdraw
+
+    submitted.cancel()
+    submitted.addCallback(withdraw_proposal)
 
 
 class Quota:
@@ -106,7 +136,6 @@ class Quota:
         self._timers: Final = Timers(
             clock, lambda failure: _log.failure("internal error in the quota", failure)
         )
-        self._reserved = 0  # bytes of proposed requests that are not applied yet
         self._bytes_until_check = 0
         self._overdraw_at_bytes = 0  # what must be saved before the next overdraft
         self._waiting: Final[dict[Deferred[None], _WaitingWrite]] = {}
@@ -154,7 +183,7 @@ class Quota:
     @property
     def free_bytes(self) -> int:
         """The part of the quota that is neither used nor reserved."""
-        used = self._v2.size + self._v3.size + self._reserved
+        used = self._v2.size + self._v3.size + self._member.proposals.reserved_bytes
         return self.limit.enforced_bytes - used
 
     @property
@@ -162,18 +191,62 @@ class Quota:
         """The number of leases that the quota allows, or -1 if there is no quota."""
         return self.bytes_max // (_LEASES_SHARE * LEASE_BYTES)
 
-    # -- Admitting writes --------------------------------------------------------------
+    # -- The write pipeline ------------------------------------------------------------
 
-    def admit(self, cost: int) -> Deferred[None] | None:
+    def propose(
+        self,
+        listener: ProposalListener,
+        machine: str,
+        body: bytes,
+        cost: int,
+        observer: ApplyObserver | None,
+    ) -> Withdraw:
+        """
+        Admit a client's write, and propose it. Every API writes through this method. ::
+
+            waiting for space --> outbox --> sent --> applied, failed or timed out
+                                  '---- its cost is reserved ----'
+
+        A withdrawn write is dropped unless it has been sent.
+
+        :param cost: the bytes that the write adds to the store, or 0 if it is exempt.
+        :raises RequestError: the write is too large.
+        :raises Unavailable: the store is full, or the member rejects proposals.
+        """
+        member = self._member
+        admitted = self._admit(cost) if cost else None
+        if admitted is None:
+            return member.propose_with_listener(listener, machine, body, observer, cost)
+        scheduler, timing = self._scheduler, self._scheduler.timing
+
+        def submit(_: None) -> Withdraw:
+            scheduler.timing = timing
+            try:
+                return member.propose_with_listener(
+                    listener, machine, body, observer, cost
+                )
+            finally:
+                scheduler.timing = None
+
+        submitted = admitted.addCallback(submit).addErrback(_fail_delayed, listener)
+        return partial(_withdraw_delayed, submitted)
+
+    def write(
+        self, machine: str, body: bytes, cost: int, observer: ApplyObserver | None
+    ) -> Deferred[AppliedResult]:
+        """Like :meth:`propose`, but return the result. Cancel it to withdraw."""
+        return deferred_result(
+            lambda listener: self.propose(listener, machine, body, cost, observer)
+        )
+
+    def _admit(self, cost: int) -> Deferred[None] | None:
         """
         Check that a write of ``cost`` bytes fits in the quota.
 
         :returns: None if it fits now. Otherwise, a Deferred that fires when it does, or
-            fails with ``Unavailable``. Its callback must :meth:`reserve` at once.
+            fails with ``Unavailable``. Its callback must propose it at once.
         :raises Unavailable: the store is full, and there is no alarm to wait for.
         """
-        if not cost:
-            return None
         self._bytes_until_check -= cost
         if self._bytes_until_check < 0:
             self._compact_if_due()
@@ -191,12 +264,14 @@ class Quota:
         self._schedule_retry()
         return admitted
 
-    def admit_lease(self) -> Deferred[None] | None:
+    def check_lease_count(self) -> None:
         """
-        Check that the quota allows another lease, like :meth:`admit`.
+        Check that the quota allows another lease.
 
         Any user may grant leases, so they have their own share of the quota. Exceeding
         that share raises no alarm, which would block everyone's puts.
+
+        :raises Unavailable: the leases have used up their share.
         """
         count, count_max = len(self._v3.lessor.leases), self.leases_max
         is_near = 0 <= count_max * _LEASES_WARNING_RATIO <= count
@@ -211,15 +286,6 @@ class Quota:
             )
         if 0 <= count_max <= count:
             raise Unavailable(UnavailableReason.QUOTA, may_take_effect=False)
-        return self.admit(LEASE_BYTES)
-
-    def reserve(self, cost: int) -> None:
-        """Count a proposed request's bytes against the quota until :meth:`release`."""
-        self._reserved += cost
-
-    def release(self, cost: int) -> None:
-        """Stop counting the bytes of a request that was applied, or has failed."""
-        self._reserved -= cost
 
     def _is_full(self, cost: int) -> bool:
         """Return whether waiting cannot help. Writes in flight do not count."""

@@ -59,7 +59,9 @@ class ImportApi:
             request = await read_long_form(self._scheduler, request)
         try:
             command = self._build_import_command(request, by)
-            result = await self._propose(request, command)
+            body = encode_command(command)
+            cost, observer = quota_cost(command, len(body)), request.audit_observer()
+            result = (await self._member.quota.write("v2", body, cost, observer)).value
         except RequestError as error:
             result = error
         except Unavailable as error:
@@ -73,18 +75,6 @@ class ImportApi:
         event = cast(Event, result)
         headers = error_headers(event.etcd_index, self._cluster_id)
         return Response(200, headers, event_json(event, now_ns=event.time_ns))
-
-    async def _propose(self, request: Request, command: Command) -> object:
-        body, quota = encode_command(command), self._member.quota
-        cost = quota_cost(command, len(body))
-        if (admitted := quota.admit(cost)) is not None:
-            await admitted
-        quota.reserve(cost)
-        try:
-            observer = request.audit_observer()
-            return (await self._member.node.propose("v2", body, observer)).value
-        finally:
-            quota.release(cost)
 
     def _build_import_command(self, request: Request, by: V2Identity) -> Command:
         """

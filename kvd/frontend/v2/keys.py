@@ -15,7 +15,6 @@ from kvd.errors import KvdError, RequestError, Unavailable, UnavailableReason, i
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.request_counts import RequestCounts
 from kvd.frontend.heartbeats import wants_heartbeats
-from kvd.frontend.space.quota import Quota
 from kvd.frontend.v2.authorization import ONLY_V3, Authorization
 from kvd.frontend.v2.key_params import KeyParams, PathLimits, read_params
 from kvd.frontend.v2.key_responses import (
@@ -39,7 +38,7 @@ from kvd.net.http.exchange import (
     as_value_or_deferred,
 )
 from kvd.net.http.long_forms import LONG_BYTES, read_long_form
-from kvd.replica.node.interfaces import AppliedResult
+from kvd.replica.node.interfaces import AppliedResult, Withdraw
 from kvd.store.v2.auth import INSUFFICIENT
 from kvd.store.v2.commands import (
     Command,
@@ -190,38 +189,18 @@ class Keys:
         cost = quota_cost(command, len(body))
         if cost and is_renewal(command) and self._store.has_ttl(command.path):
             cost = 0  # Clients of a full store can keep their locks.
-        try:
-            admitted = self._quota.admit(cost)
-        except Unavailable as error:
-            return self._failure_response(error, method)
-        if admitted is None:
-            return self._propose(request, parsed, body, cost)
-        response: Deferred[AnyResponse] = admitted.addCallback(
-            lambda _: as_value_or_deferred(self._propose(request, parsed, body, cost))
-        )
-        return response.addErrback(self._on_failure, method, parsed)
-
-    def _propose(
-        self, request: Request, parsed: _KeysRequest, body: bytes, cost: int
-    ) -> _KeysResult:
-        reserved = _QuotaReservation(self._quota, cost)
-        write = _PendingWrite(self, parsed, reserved)
+        write = _PendingWrite(self, parsed)
         self._scheduler.timing = parsed.timing
         try:
-            proposal = self._member.propose_with_listener(
-                write, "v2", body, request.audit_observer()
+            write.withdraw = self._quota.propose(
+                write, "v2", body, cost, request.audit_observer()
             )
         except (RequestError, Unavailable) as error:
-            return self._failure_response(error, parsed.method)
+            return self._failure_response(error, method)
         finally:
             self._scheduler.timing = None
-        self._quota.reserve(cost)
-        write.response = PendingResponse(partial(self._abandon, reserved, proposal))
+        write.response = PendingResponse(write.cancel)
         return write.response
-
-    def _abandon(self, reserved: _QuotaReservation, proposal: int) -> None:
-        reserved.release()
-        self._member.abandon_proposal(proposal)
 
     def _authenticate(
         self, request: Request, parsed: _KeysRequest
@@ -489,41 +468,31 @@ class Keys:
         return self._headers
 
 
-class _QuotaReservation:
-    """A write's part of the storage quota, which is released at most once."""
-
-    def __init__(self, quota: Quota, cost: int) -> None:
-        self._quota: Final = quota
-        self._cost = cost
-
-    def release(self) -> None:
-        self._quota.release(self._cost)
-        self._cost = 0
-
-
 class _PendingWrite:
     """A proposed v2 write, which delivers the client's response once it is applied."""
 
     response: PendingResponse
+    withdraw: Withdraw
 
-    def __init__(
-        self, keys: Keys, parsed: _KeysRequest, reserved: _QuotaReservation
-    ) -> None:
+    def __init__(self, keys: Keys, parsed: _KeysRequest) -> None:
         self._keys: Final = keys
-        self._parsed: Final = parsed
-        self._reserved: Final = reserved
+        # None once the client has left, because its memory is no longer charged.
+        self._parsed: _KeysRequest | None = parsed
+
+    def cancel(self) -> None:
+        """Withdraw the write, because its client has left."""
+        self._parsed = None
+        self.withdraw()
 
     def proposal_applied(self, applied: AppliedResult) -> None:
         """Respond to the client with the result of its applied write."""
-        self._reserved.release()
+        if self._parsed is None:
+            return
         try:
             response = self._keys.applied_write_response(applied, self._parsed)
         except Exception:  # noqa: BLE001 -- a bug must not stop the member
-            _log.failure(
-                "internal error while handling a {method} request",
-                method=self._parsed.method,
-            )
-            response = INTERNAL_ERROR
+            self._on_render_failed(Failure())  # type: ignore[no-untyped-call]
+            return
         # Test for a plain Response first: it is the common case, and isinstance() is
         # slow for Deferred.
         if isinstance(response, Response) or not isinstance(response, Deferred):
@@ -532,17 +501,13 @@ class _PendingWrite:
             response.addCallbacks(self.response.deliver, self._on_render_failed)
 
     def _on_render_failed(self, failure: Failure) -> None:
-        _log.failure(
-            "internal error while handling a {method} request",
-            failure,
-            method=self._parsed.method,
-        )
+        _log.failure("internal error while handling a v2 write", failure)
         self.response.deliver(INTERNAL_ERROR)
 
     def proposal_failed(self, error: KvdError) -> None:
         """Respond to the client with the error that its write failed with."""
-        self._reserved.release()
-        self.response.deliver(self._keys.failed_write_response(error, self._parsed))
+        if self._parsed is not None:
+            self.response.deliver(self._keys.failed_write_response(error, self._parsed))
 
 
 def _store_operation_for(method: str, params: KeyParams) -> Op:

@@ -8,6 +8,7 @@ from typing import Any, Final, TypeAlias, cast
 
 from twisted.internet.defer import Deferred
 
+from kvd.frontend.space.quota import Quota
 from kvd.frontend.v3.calls import (
     Caller,
     Encoded,
@@ -19,7 +20,6 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.frontend.v3.quota_costs import entry_cost
-from kvd.replica.node.node import Node
 from kvd.store.mvcc.results import ApplyResult, WriteResult
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 from kvd.store.protobuf.messages import ENTRY_KINDS, METHODS, Message, Request
@@ -45,19 +45,25 @@ coroutine_rpcs: Final = partial(build_rpc_table, adapt=coroutine_handler)
 """Builds the RPC table of a service whose unary methods are coroutines."""
 
 
-async def propose(member: Node, caller: Caller, request: Message) -> ApplyResult:
+async def propose(
+    quota: Quota, caller: Caller, request: Message, cost: int | None = None
+) -> ApplyResult:
     """
     Propose a request to Raft on behalf of a caller, and wait until it is applied.
 
     :param request: a message that ``kvdpb.Request`` has a field for.
+    :param cost: the bytes of quota to reserve, or None to go by the request's size.
     :raises RequestRejected: the state machine rejected the request.
+    :raises Unavailable: the request exceeds the quota, or was not committed in time.
     """
     # Drop unknown protobuf fields. A member running a newer release might act on them,
     # and its state would diverge.
     request.DiscardUnknownFields()
     fields: dict[str, Any] = {ENTRY_KINDS[type(request)]: request}
     body = Request(**fields).SerializeToString() + caller.encode_user_field()
-    applied = await member.propose("v3", body, caller.audit_observer())
+    if cost is None:
+        cost = entry_cost(request)
+    applied = await quota.write("v3", body, cost, caller.audit_observer())
     if isinstance(applied.value, ApplyResult):
         return applied.value
     raise RequestRejected(cast(Rejection, applied.value))
@@ -69,23 +75,8 @@ async def serve_write(
     request: Message,
     cost: int | None = None,
 ) -> Encoded:
-    """
-    Propose a request unchanged, and respond with what the state machine returns.
-
-    :param cost: the bytes of quota to reserve, or None to go by the request's size.
-    :raises RequestRejected: the state machine rejected the request.
-    :raises Unavailable: the request exceeds the quota, or was not committed in time.
-    """
-    if cost is None:
-        cost = entry_cost(request)
-    quota = context.quota
-    if (admitted := quota.admit(cost)) is not None:
-        await admitted
-    quota.reserve(cost)
-    try:
-        done = await propose(context.member, caller, request)
-    finally:
-        quota.release(cost)
+    """Call :func:`propose`, and respond with what the state machine returns."""
+    done = await propose(context.quota, caller, request, cost)
     fields = done.value.response if isinstance(done.value, WriteResult) else b""
     return context.headers.encode_header_field(done.revision) + fields
 

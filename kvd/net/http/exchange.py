@@ -216,7 +216,7 @@ class PendingResponse:
     """
 
     def __init__(self, on_cancel: Callable[[], None]) -> None:
-        self._on_cancel = on_cancel
+        self._on_cancel: Callable[[], None] | None = on_cancel
         self._listener: Callable[[AnyResponse], None] | None = None
         self._observer: ResponseObserver | None = None
         # The HTTP request, which is passed to the observer (the audit log) with the
@@ -241,6 +241,7 @@ class PendingResponse:
     def deliver(self, response: AnyResponse) -> None:
         """Pass the response to the registered callbacks, unless it was canceled."""
         listener, self._listener = self._listener, None
+        self._on_cancel = None  # It may refer to this object.
         if listener is not None:
             if self._request is not None and self._observer is not None:
                 self._observer(self._request, response)
@@ -251,9 +252,10 @@ class PendingResponse:
         Stop waiting for the response, and notify both the handler that would have
         delivered it and the observer, if any.
         """
-        if self._listener is not None:
+        on_cancel, self._on_cancel = self._on_cancel, None
+        if on_cancel is not None:
             self._listener = None
-            self._on_cancel()
+            on_cancel()
             if self._request is not None and self._observer is not None:
                 self._observer(self._request, None)
 

@@ -294,7 +294,8 @@ class ProposalListener(Protocol):
     """
     Receives the outcome of a proposal, as a cheaper alternative to a Deferred.
 
-    Exactly one of the two methods is called, once, in a later reactor iteration.
+    Exactly one of the two methods is called, once, even if the proposal is withdrawn.
+    That happens in a later reactor iteration, or during the withdrawal.
     """
 
     def proposal_applied(self, applied: AppliedResult) -> None:
@@ -309,6 +310,13 @@ class ProposalListener(Protocol):
         Receive the error for a failed proposal (see ``Node.propose``). Must not raise.
         """
 
+
+Withdraw: TypeAlias = Callable[[], None]
+"""
+Withdraws a proposal whose caller has left, so that it is never sent, or sent again.
+
+It does nothing once the proposal has ended.
+"""
 
 ApplyObserver: TypeAlias = Callable[[object], None]
 """

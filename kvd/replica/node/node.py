@@ -59,6 +59,7 @@ from kvd.replica.node.interfaces import (
     MemberStatus,
     ProposalListener,
     SpoolFile,
+    Withdraw,
 )
 from kvd.replica.node.leader_requests import LeaderRequests
 from kvd.replica.node.leadership_transfer import (
@@ -70,7 +71,7 @@ from kvd.replica.node.log_compaction import LogCompactor
 from kvd.replica.node.low_disks import LowDiskNotices
 from kvd.replica.node.membership import MembershipTracker
 from kvd.replica.node.promotion import LearnerPromoter
-from kvd.replica.node.proposals import ProposalTracker
+from kvd.replica.node.proposals import ProposalTracker, deferred_result, withdrawn_error
 from kvd.replica.node.raft_traffic import RaftTraffic
 from kvd.replica.node.readiness import Readiness
 from kvd.replica.node.snapshots import Snapshotter
@@ -370,6 +371,8 @@ class Node:
         """
         Propose a request to Raft. Fires once *this* member has applied it.
 
+        Canceling the result withdraws the request (see ``Withdraw``).
+
         :param machine: the state machine's registered name.
         :param body: the encoded request, at most ``request_bytes_max`` bytes.
         :raises RequestError: the request is too large.
@@ -377,17 +380,11 @@ class Node:
             member is stopping or stalled, disk space is low, or the cluster's feature
             level is too low.
         """
-        request_id = self.proposals.next_request_id()
-        now = self._clock.seconds()
-        try:
-            self._admit_proposal(machine, body, now)
-            result = self.proposals.wait_for_result(request_id, now=now)
-        except (RequestError, Unavailable) as error:
-            return fail(error)
-        if observer is not None:
-            self.proposals.add_apply_observer(request_id, observer)
-        self._enqueue_proposal(request_id, machine, body, now)
-        return result
+        return deferred_result(
+            lambda listener: self.propose_with_listener(
+                listener, machine, body, observer
+            )
+        )
 
     def propose_with_listener(
         self,
@@ -395,28 +392,27 @@ class Node:
         machine: str,
         body: bytes,
         observer: ApplyObserver | None = None,
-    ) -> int:
+        cost: int = 0,
+    ) -> Withdraw:
         """
         Propose a request like :meth:`propose`, but report the result to a listener.
 
         This is for hot paths, since a Deferred costs ten times as much as a listener.
 
-        :returns: a handle for :meth:`abandon_proposal`.
+        :param cost: the bytes of storage quota to reserve until the proposal ends.
         :raises RequestError: the request is too large.
         :raises Unavailable: the request was rejected before it was proposed.
         """
         now = self._clock.seconds()
         self._admit_proposal(machine, body, now)
         request_id = self.proposals.next_request_id()
-        self.proposals.add_result_listener(request_id, listener, now=now)
+        withdraw = self.proposals.add_result_listener(
+            request_id, listener, now=now, cost=cost
+        )
         if observer is not None:
             self.proposals.add_apply_observer(request_id, observer)
         self._enqueue_proposal(request_id, machine, body, now)
-        return request_id.sequence
-
-    def abandon_proposal(self, proposal: int) -> None:
-        """Stop waiting for a proposal, which may still take effect."""
-        self.proposals.abandon_proposal(proposal)
+        return withdraw
 
     def _unavailable_reason(
         self, kind: RequestKind, now: float
@@ -578,14 +574,18 @@ class Node:
         request_id = self.proposals.next_request_id()
         try:
             self.disk_space.reserve_for_config_change(change.context)
-            result = self.proposals.wait_for_result(request_id, now=now)
         except Unavailable as error:
             return fail(error)
+        result = deferred_result(
+            partial(self.proposals.add_result_listener, request_id, now=now)
+        )
+        if result.called:
+            return result
         if observer is not None:
             self.proposals.add_apply_observer(request_id, observer)
         request = ChangeRequest(
             change,
-            propose=partial(self._propose_config_change, change, request_id),
+            propose=partial(self._propose_config_change, change, request_id, result),
             reject=partial(self._reject_config_change, request_id),
         )
         self.driver.run_guarded(partial(self.driver.change_gate.admit, request))
@@ -593,8 +593,14 @@ class Node:
         return result
 
     def _propose_config_change(
-        self, change: ConfigChange, request_id: RequestId
+        self,
+        change: ConfigChange,
+        request_id: RequestId,
+        result: Deferred[AppliedResult],
     ) -> None:
+        if result.called:  # The caller left while the change waited for its barrier.
+            self.proposals.reject(request_id, withdrawn_error())
+            return
         reason = self._raft.propose_config_change(
             add_request_id_to_change(change, request_id)
         )

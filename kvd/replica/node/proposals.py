@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
 from math import inf
 from typing import Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 
 from kvd.base.value_class import ValueClass
-from kvd.errors import KvdError, Unavailable, UnavailableReason
+from kvd.errors import KvdError, RequestError, Unavailable, UnavailableReason
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation
 from kvd.net.admission.principals import Flow
 from kvd.net.admission.timing import RequestTiming
 from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 from kvd.replica.apply.request import RequestId
-from kvd.replica.node.interfaces import AppliedResult, ApplyObserver, ProposalListener
+from kvd.replica.node.interfaces import (
+    AppliedResult,
+    ApplyObserver,
+    ProposalListener,
+    Withdraw,
+)
 
 # A position in the (time, data) pair of a queued request. Each write builds one, so it
 # is a plain tuple (see docs/design/native-build.rst).
@@ -39,9 +45,10 @@ class ProposalWaiter(ValueClass):
 
     :ivar flow: the client's connection. The time spent applying the proposal counts
         against its share of CPU time.
+    :ivar cost: the bytes of storage quota that the proposal has reserved.
     """
 
-    __slots__ = ("flow", "listener", "started_at", "timing")
+    __slots__ = ("cost", "flow", "listener", "started_at", "timing")
 
     def __init__(
         self,
@@ -49,7 +56,9 @@ class ProposalWaiter(ValueClass):
         started_at: float,
         flow: Flow | None,
         timing: RequestTiming | None,
+        cost: int,
     ) -> None:
+        self.cost: Final = cost
         self.timing: Final = timing
         self.flow: Final = flow
         self.listener: Final = listener
@@ -57,20 +66,49 @@ class ProposalWaiter(ValueClass):
 
 
 class _DeferredListener:
-    """A ``ProposalListener`` that fires a Deferred."""
+    """A ``ProposalListener`` that fires a Deferred, unless that has been canceled."""
 
-    __slots__ = ("result",)
+    withdraw: Withdraw
 
-    def __init__(self, result: Deferred[AppliedResult]) -> None:
-        self.result: Final = result
+    def __init__(self) -> None:
+        self.result: Final[Deferred[AppliedResult]] = Deferred(self._cancel)
+        self._is_canceled = False
 
     def proposal_applied(self, applied: AppliedResult) -> None:
         """Fire the Deferred with the proposal's result."""
-        self.result.callback(applied)
+        if not self._is_canceled:
+            self.result.callback(applied)
 
     def proposal_failed(self, error: KvdError) -> None:
         """Fail the Deferred with the proposal's error."""
-        self.result.errback(error)
+        if not self._is_canceled:
+            self.result.errback(error)
+
+    def _cancel(self, _result: Deferred[AppliedResult]) -> None:
+        self._is_canceled = True
+        self.withdraw()
+
+
+def deferred_result(
+    propose: Callable[[ProposalListener], Withdraw],
+) -> Deferred[AppliedResult]:
+    """
+    Propose a request, and return its result. Canceling that withdraws the request.
+
+    :param propose: proposes the request for a listener. If it raises ``RequestError``
+        or ``Unavailable``, the result fails.
+    """
+    listener = _DeferredListener()
+    try:
+        listener.withdraw = propose(listener)
+    except (RequestError, Unavailable) as error:
+        return fail(error)
+    return listener.result
+
+
+def withdrawn_error() -> Unavailable:
+    """Return the outcome of a request that was withdrawn before it had been sent."""
+    return Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
 
 
 class ProposalTracker:
@@ -91,6 +129,7 @@ class ProposalTracker:
         restart is never matched to a new request.
     :ivar retained: the proposed requests that may be sent again, in the format of the
         outbox. Each has a waiter and has not been applied. Only this class changes it.
+    :ivar reserved_bytes: the storage quota that the pending proposals have reserved.
     :ivar expired: the number of requests that timed out.
     """
 
@@ -120,6 +159,7 @@ class ProposalTracker:
         self._reservations: dict[int, MemoryReservation] = {}
         self.retained: dict[int, tuple[float, bytes]] = {}
         self._retained_bytes = 0
+        self.reserved_bytes = 0
         self.expired = 0
 
     def __len__(self) -> int:
@@ -179,27 +219,18 @@ class ProposalTracker:
             if kind is EntryKind.NORMAL and self.has_capacity(len(data)):
                 self.enqueue(self.next_request_id(), data, now=now)
 
-    def wait_for_result(
-        self, request_id: RequestId, *, now: float
-    ) -> Deferred[AppliedResult]:
-        """
-        Return a Deferred that fires when this member has applied the request.
-
-        :raises Unavailable: too many proposals are already pending.
-        """
-        sequence = request_id.sequence
-        result: Deferred[AppliedResult] = Deferred(
-            lambda _: self.abandon_proposal(sequence)
-        )
-        self.add_result_listener(request_id, _DeferredListener(result), now=now)
-        return result
-
     def add_result_listener(
-        self, request_id: RequestId, listener: ProposalListener, *, now: float
-    ) -> None:
+        self,
+        request_id: RequestId,
+        listener: ProposalListener,
+        *,
+        now: float,
+        cost: int = 0,
+    ) -> Withdraw:
         """
         Register a listener to be notified when this member has applied the request.
 
+        :param cost: bytes that count in ``reserved_bytes`` until it is notified.
         :raises Unavailable: too many proposals are already pending.
         """
         if len(self._waiters) >= self._pending_max:
@@ -210,8 +241,10 @@ class ProposalTracker:
         if timing is not None:
             timing.submitted_at = now
         self._waiters[request_id.sequence] = ProposalWaiter(
-            listener, now, self._scheduler.current, timing
+            listener, now, self._scheduler.current, timing, cost
         )
+        self.reserved_bytes += cost
+        return partial(self._withdraw, request_id.sequence)
 
     def add_apply_observer(
         self, request_id: RequestId, observer: ApplyObserver
@@ -219,23 +252,38 @@ class ProposalTracker:
         """
         Register a callback that receives a proposal's result when it is applied.
 
-        The callback runs even if the caller has already timed out or canceled, which is
-        not true of a ``ProposalListener``.
+        The callback runs even if the proposal has already timed out, which is not true
+        of a ``ProposalListener``.
         """
         observers = self._observers
         if len(observers) >= OBSERVERS_MAX:
             del observers[next(iter(observers))]
         observers[request_id.sequence] = observer
 
-    def abandon_proposal(self, sequence: int) -> None:
-        """Stop waiting for a proposal's result. The proposal may still take effect."""
-        self._pop_waiter(sequence)
+    def _withdraw(self, sequence: int) -> None:
+        """
+        Drop a request that has not been sent, and never repeat one that has been.
 
-    def _pop_waiter(self, sequence: int) -> ProposalWaiter | None:
+        Otherwise it could overwrite what its client has since written elsewhere. A
+        request that has been sent keeps its waiter, because it may still take effect.
+        """
+        self._stop_retaining(sequence)
+        if self._drop_queued_request(sequence):
+            waiter = self._pop_waiter(sequence)
+            if waiter is not None:
+                waiter.listener.proposal_failed(withdrawn_error())
+
+    def _stop_retaining(self, sequence: int) -> None:
         retained = self.retained.pop(sequence, None)
         if retained is not None:
             self._retained_bytes -= len(retained[_DATA])
-        return self._waiters.pop(sequence, None)
+
+    def _pop_waiter(self, sequence: int) -> ProposalWaiter | None:
+        self._stop_retaining(sequence)
+        waiter = self._waiters.pop(sequence, None)
+        if waiter is not None:
+            self.reserved_bytes -= waiter.cost
+        return waiter
 
     def peek_batch(self) -> list[bytes]:
         """
@@ -337,7 +385,7 @@ class ProposalTracker:
             late.append(sequence)
         for sequence in late:
             found = self._pop_waiter(sequence)
-            kept = self._withdraw_queued_request(sequence)
+            kept = self._drop_queued_request(sequence)
             if found is not None:
                 self.expired += 1
                 found.listener.proposal_failed(
@@ -347,9 +395,9 @@ class ProposalTracker:
             sequence, (arrived_at, _) = next(iter(self._outbox.items()))
             if arrived_at > before:
                 break
-            self._withdraw_queued_request(sequence)
+            self._drop_queued_request(sequence)
 
-    def _withdraw_queued_request(self, sequence: int) -> bool:
+    def _drop_queued_request(self, sequence: int) -> bool:
         """
         Drop a request that is still queued; return False if Raft already accepted it.
         """

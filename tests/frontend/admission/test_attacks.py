@@ -362,7 +362,7 @@ def test_gateway_calls_in_progress_on_http2_count_against_the_memory_budget(
 def test_waiting_call_counts_all_copies_of_its_large_request(start_member, method):
     member = start_member()
     member.components.node.read_index = Deferred  # Linearizable reads wait forever.
-    member.components.node.propose = lambda *_: Deferred()
+    member.components.node.propose_with_listener = lambda *_: lambda: None
     text = "x" * 300 * KIB
     request = pb.AuthUserDeleteRequest(name=text)  # also a valid RangeRequest
     client = member.connect("attacker")

@@ -495,7 +495,8 @@ def test_upgrade_that_lowers_the_derived_quota_stops_no_write_and_no_rollout(
     overwrite(harness, 20)
     set_disk(harness, 10)
     harness.quota.start()
-    assert harness.quota.admit(MEGABYTE) is None, "it does not wait for a compaction"
+    harness.start("Put", pb.PutRequest(key=b"key", value=bytes(MEGABYTE)))
+    assert harness.member.proposals.reserved_bytes, "it does not wait for a compaction"
     run(harness, 2.2)
     overwrite(harness, 20)
     assert not harness.v3.alarms
@@ -520,7 +521,7 @@ def test_leases_are_limited_to_a_quarter_of_the_quota_without_an_alarm():
     granted = 0
     with pytest.raises(Unavailable, match="space exceeded"):
         while True:
-            harness.quota.admit_lease()
+            harness.quota.check_lease_count()
             granted += 1
             change(harness, lease_grant=pb.LeaseGrantRequest(ID=granted, TTL=1 << 33))
     assert granted == quota // 4 // LEASE_BYTES
@@ -529,14 +530,14 @@ def test_leases_are_limited_to_a_quarter_of_the_quota_without_an_alarm():
     assert list(harness.v3.alarms) == []
     assert isinstance(call_or_error(harness, "Put", PUT), pb.PutResponse)
     change(harness, lease_revoke=pb.LeaseRevokeRequest(ID=7))
-    assert harness.quota.admit_lease() is None
+    harness.quota.check_lease_count()
 
 
 @pytest.mark.parametrize(("quota", "expected"), [(16_000, ["warn 8"]), (-1, [])])
 def test_member_warns_once_before_leases_reach_their_limit(quota, expected, log_lines):
     harness = make_harness(quota)
     for lease_id in range(1, 11):
-        harness.quota.admit_lease()
+        harness.quota.check_lease_count()
         change(harness, lease_grant=pb.LeaseGrantRequest(ID=lease_id, TTL=60))
     warnings = [line for line in log_lines if "leases exist" in line]
     assert [line.partition(" of at most 10 ")[0] for line in warnings] == expected
@@ -545,8 +546,8 @@ def test_member_warns_once_before_leases_reach_their_limit(quota, expected, log_
 def test_lease_grant_is_rejected_when_keys_fill_the_quota():
     harness = make_harness(3000)
     fill(harness, size=0)
-    with pytest.raises(Unavailable, match="space exceeded"):
-        harness.quota.admit_lease()
+    grant = pb.LeaseGrantRequest(ID=1, TTL=60)
+    assert call_or_error(harness, "LeaseGrant", grant) == rpc_errors.NO_SPACE
 
 
 @pytest.mark.parametrize("quota_bytes", [0, -1])

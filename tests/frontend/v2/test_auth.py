@@ -247,7 +247,7 @@ def test_failed_proposal_or_malformed_query_returns_500(port):
 def test_undecodable_auth_entry_returns_500(port):
     client = port.connect().send(f"DELETE {ROLES}/a HTTP/1.1\r\nHost: k\r\n\r\n")
     ((waiting, machine, _),) = port.member.proposals
-    port.member.proposals = [(waiting, machine, b"garbage")]
+    port.member.proposals[:] = [(waiting, machine, b"garbage")]
     port.settle()
     assert b"500 Internal Server Error" in client.output.split(b"\r\n")[0]
 

@@ -329,17 +329,39 @@ def test_full_store_accepts_only_deletions_and_renewals(make_port):
     assert b" 201 " in send("PUT", f"/v2/keys/other?value={'v' * 5000}")
 
 
-def test_write_waits_for_the_space_that_an_abandoned_write_has_reserved(make_port):
+@pytest.mark.parametrize(
+    "target",
+    ["/v2/keys/a?", "/v2/import/a?createdIndex=1&modifiedIndex=1&"],
+    ids=["put", "import"],
+)
+def test_abandoned_write_keeps_its_reservation_until_it_ends(make_port, target):
     port = make_port(quota_backend_bytes=10_000)
-    request = f"PUT /v2/keys/a?value={'v' * 5000} HTTP/1.1\r\nHost: k\r\n\r\n"
+    request = f"PUT {target}value={'v' * 5000} HTTP/1.1\r\nHost: k\r\n\r\n"
     first, second = port.connect().send(request), port.connect().send(request)
-    assert len(port.member.proposals) == 1
     first.lose()
-    port.member.proposals.clear()
+    port.clock.advance(0.1)
+    assert len(port.member.proposals) == 1
+    port.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     port.clock.advance(0.1)
     port.member.iterate()
-    assert b" 201 " in second.output
+    assert b" 20" in second.output
     assert port.quota.free_bytes == 10_000 - port.v2.size
+
+
+@pytest.mark.parametrize("is_admitted", [False, True])
+def test_write_that_had_to_wait_for_space_is_withdrawn_when_its_client_leaves(
+    make_port, is_admitted
+):
+    port = make_port(quota_backend_bytes=10_000)
+    request = f"PUT /v2/keys/a?value={'v' * 5000} HTTP/1.1\r\nHost: k\r\n\r\n"
+    port.connect().send(request)
+    waiting = port.connect().send(request)
+    port.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+    if is_admitted:
+        port.clock.advance(0.1)
+    waiting.lose()
+    port.clock.advance(0.1)
+    assert len(port.member.proposals) == port.member.cancelled == is_admitted
 
 
 @pytest.mark.parametrize(

@@ -75,6 +75,7 @@ class FakeMember:
     disk_space = SimpleNamespace(usage=None)
 
     def __init__(self, machine=None, clock=None):
+        self.proposals = SimpleNamespace(reserved_bytes=0)
         self.machine = machine or FakeMachine()
         self.clock = clock or Clock()
         self.term = 1
@@ -144,6 +145,13 @@ class FakeMember:
         if not (self.held or self.lagging):
             self.apply_all()
         return deferred
+
+    def propose_with_listener(self, listener, machine, body, _observer, _cost):
+        self.propose(machine, body).addCallbacks(
+            listener.proposal_applied,
+            lambda failure: listener.proposal_failed(failure.value),
+        )
+        return lambda: None
 
     def propose_if_leader(self, machine, bodies):
         if not self.is_leader:

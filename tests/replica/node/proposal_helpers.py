@@ -1,9 +1,11 @@
 """Helpers for the tests of the outbox and of forwarding."""
 
+from functools import partial
+
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from kvd.replica.node.proposals import ProposalTracker
+from kvd.replica.node.proposals import ProposalTracker, deferred_result
 from tests.support.admission import admission_control
 
 
@@ -14,6 +16,14 @@ def make_tracker(pending_max: int = 10, bytes_max: int = 100) -> ProposalTracker
         sequence_start=100,
         pending_max=pending_max,
         bytes_max=bytes_max,
+    )
+
+
+def wait_for_result(
+    proposals: ProposalTracker, request_id, *, now: float, cost: int = 0
+) -> Deferred:
+    return deferred_result(
+        partial(proposals.add_result_listener, request_id, now=now, cost=cost)
     )
 
 

@@ -11,7 +11,11 @@ from kvd.replica.apply.request import RequestId
 from kvd.replica.node.forwarding_origin import OriginSide
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.feature_level import BOUND_PROPOSALS
-from tests.replica.node.proposal_helpers import failure_of, make_tracker
+from tests.replica.node.proposal_helpers import (
+    failure_of,
+    make_tracker,
+    wait_for_result,
+)
 
 
 class Origin:
@@ -31,7 +35,7 @@ class Origin:
 
     def propose(self, data: bytes) -> Deferred:
         request_id = self.proposals.next_request_id()
-        result = self.proposals.wait_for_result(request_id, now=0.0)
+        result = wait_for_result(self.proposals, request_id, now=0.0)
         self.proposals.enqueue(request_id, data, now=0.0)
         self.side.propose_batch()
         return result

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import attrs
 import pytest
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 
 from kvd.errors import (
     InvariantViolated,
@@ -39,7 +39,7 @@ from kvd.replica.apply.request import (
     encode_request,
 )
 from kvd.replica.node import driver, log_compaction
-from kvd.replica.node.interfaces import AppliedResult
+from kvd.replica.node.interfaces import AppliedResult, Withdraw
 from kvd.replica.node.promotion import LearnerPromoter
 from kvd.replica.node.snapshots import FINISH_SECONDS, IDLE_SECONDS, SHORT_BATCH_SECONDS
 from kvd.store.membership.codec import encode_record
@@ -1618,22 +1618,42 @@ class RecordingListener:
 
 def propose_with_listener(
     one: FakeMember, listener: RecordingListener, value: str
-) -> int:
+) -> Withdraw:
     body = encode_command(Command(Op.SET, "/a", value))
     return one.node.propose_with_listener(listener, "v2", body)
 
 
-def test_proposal_listener_receives_the_result_unless_it_was_unregistered():
+@pytest.mark.parametrize("is_sent", [False, True])
+def test_withdrawn_proposal_is_applied_only_if_it_was_already_sent(is_sent):
     cluster = FakeCluster(3).start()
-    listener, nobody = RecordingListener(), RecordingListener()
+    listener, withdrawn = RecordingListener(), RecordingListener()
     follower = cluster.followers[0]
     propose_with_listener(follower, listener, "1")
-    follower.node.abandon_proposal(propose_with_listener(follower, nobody, "2"))
+    withdraw = propose_with_listener(follower, withdrawn, "2")
     assert listener.notified == [], "in a later reactor iteration"
+    if is_sent:
+        wait_until_sent(cluster, follower)
+    withdraw()
     cluster.run(1.0)
     assert listener.notified == ["1"]
-    assert nobody.notified == []
-    assert value_of(follower, "/a") == "2", "a forgotten write is applied"
+    assert withdrawn.notified == ["2" if is_sent else UnavailableReason.TIMED_OUT]
+    assert value_of(follower, "/a") == ("2" if is_sent else "1")
+
+
+def wait_until_sent(cluster: FakeCluster, one: FakeMember) -> None:
+    cluster.run(0.0001)
+    assert len(one.node.proposals) and not one.node.proposals.has_queued_proposals
+
+
+def test_membership_change_that_is_canceled_before_its_barrier_is_saved_is_dropped():
+    cluster = FakeCluster(3).start()
+    node = cluster.leader.node
+    removed = cluster.followers[0].node.member_id
+    change = node.reconfigure(ConfigChange(ConfigChangeKind.REMOVE, removed, b""))
+    change.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    cluster.run(2.0)
+    assert removed in node.status().raft.configuration.voters
+    assert len(node.proposals) == 0
 
 
 def test_proposal_listener_gets_a_timeout_but_an_immediate_rejection_is_raised():
@@ -1656,16 +1676,19 @@ def test_result_callback_runs_even_if_the_caller_stopped_waiting_for_the_proposa
     cluster = FakeCluster(3).start()
     node, results = cluster.followers[0].node, []
     body = encode_command(Command(Op.SET, "/a", "1"))
-    node.abandon_proposal(
-        node.propose_with_listener(RecordingListener(), "v2", body, results.append)
+    withdraw = node.propose_with_listener(
+        RecordingListener(), "v2", body, results.append
     )
     removal = ConfigChange(
         ConfigChangeKind.REMOVE, cluster.followers[1].node.member_id, b""
     )
-    for waiter in (
+    waiters = (
         node.propose("v2", body, results.append),
         node.reconfigure(removal, results.append),
-    ):
+    )
+    wait_until_sent(cluster, cluster.followers[0])
+    withdraw()
+    for waiter in waiters:
         waiter.addErrback(lambda _: None).cancel()
     cluster.run(2.0)
     kinds = sorted(type(result).__name__ for result in results)

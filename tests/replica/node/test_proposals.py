@@ -9,7 +9,11 @@ from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 from kvd.replica.apply.request import RequestId
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.proposals import BATCH_BYTES_MAX, OBSERVERS_MAX
-from tests.replica.node.proposal_helpers import failure_of, make_tracker
+from tests.replica.node.proposal_helpers import (
+    failure_of,
+    make_tracker,
+    wait_for_result,
+)
 
 
 def test_request_ids_have_the_member_id_and_an_increasing_sequence():
@@ -38,7 +42,7 @@ def test_proposal_batch_is_bounded_but_never_empty():
 
 
 def test_batch_of_small_requests_stays_within_the_message_entry_limit():
-    """Canceled requests stay in the outbox, so it can exceed the limit on waiters."""
+    """Forwarded requests have no waiter, so the limit on waiters is no bound."""
     proposals = make_tracker()
     for _ in range(ENTRIES_MAX + 1):
         proposals.enqueue(proposals.next_request_id(), b"x", now=0.0)
@@ -52,7 +56,7 @@ def test_batch_of_small_requests_stays_within_the_message_entry_limit():
 def test_caller_receives_the_result_of_its_proposal_once_it_is_applied():
     proposals = make_tracker()
     request_id = proposals.next_request_id()
-    result = proposals.wait_for_result(request_id, now=0.0)
+    result = wait_for_result(proposals, request_id, now=0.0)
     proposals.deliver_result(request_id, AppliedResult(5, 2, "value"))
     got = []
     result.addCallback(got.append)
@@ -63,7 +67,7 @@ def test_caller_receives_the_result_of_its_proposal_once_it_is_applied():
 def test_result_of_another_members_request_completes_no_local_proposal():
     proposals = make_tracker()
     request_id = proposals.next_request_id()
-    result = proposals.wait_for_result(request_id, now=0.0)
+    result = wait_for_result(proposals, request_id, now=0.0)
     proposals.deliver_result(
         RequestId(8, request_id.sequence), AppliedResult(5, 2, None)
     )
@@ -71,34 +75,55 @@ def test_result_of_another_members_request_completes_no_local_proposal():
     assert len(proposals) == 1
 
 
-def test_canceling_a_proposal_stops_the_wait_but_does_not_withdraw_the_proposal():
-    proposals = make_tracker(pending_max=1)
+def test_withdrawn_proposal_that_has_not_been_sent_is_dropped():
+    proposals = make_tracker()
     request_id = proposals.next_request_id()
-    result = proposals.wait_for_result(request_id, now=0.0)
+    result = wait_for_result(proposals, request_id, now=0.0, cost=5)
     proposals.enqueue(request_id, b"data", now=0.0)
-    result.addErrback(lambda _: None)
     result.cancel()
-    assert len(proposals) == 0
-    assert proposals.peek_batch() == [b"data"]
-    proposals.deliver_result(request_id, AppliedResult(1, 1, None))
+    assert isinstance(failure_of(result), CancelledError)
+    assert (len(proposals), proposals.reserved_bytes) == (0, 0)
+    assert proposals.queue_size == (0, 0)
+
+
+@pytest.mark.parametrize("outcome", ["applied", "rejected", "timed out"])
+def test_withdrawn_proposal_that_has_been_sent_keeps_its_cost_until_it_ends(outcome):
+    proposals = make_tracker()
+    request_id = proposals.next_request_id()
+    result = wait_for_result(proposals, request_id, now=0.0, cost=5)
+    proposals.enqueue(request_id, b"data", now=0.0)
+    proposals.retain_batch(1)
+    proposals.dequeue_batch(1)
+    result.cancel()
+    assert isinstance(failure_of(result), CancelledError)
+    proposals.requeue_retained()
+    assert not proposals.has_queued_proposals, "it is not repeated"
+    assert proposals.reserved_bytes == 5
+    if outcome == "applied":
+        proposals.deliver_result(request_id, AppliedResult(1, 1, None))
+    elif outcome == "rejected":
+        error = Unavailable(UnavailableReason.QUOTA, may_take_effect=False)
+        proposals.reject(request_id, error)
+    else:
+        proposals.expire(before=0.0, reason=lambda _: UnavailableReason.TIMED_OUT)
+    assert (len(proposals), proposals.reserved_bytes) == (0, 0)
 
 
 def test_proposal_is_rejected_when_too_many_are_pending():
     proposals = make_tracker(pending_max=1)
-    proposals.wait_for_result(proposals.next_request_id(), now=0.0)
-    with pytest.raises(Unavailable) as caught:
-        proposals.wait_for_result(proposals.next_request_id(), now=0.0)
-    assert caught.value.reason is UnavailableReason.TOO_MANY_REQUESTS
-    assert not caught.value.may_take_effect
+    wait_for_result(proposals, proposals.next_request_id(), now=0.0)
+    error = failure_of(wait_for_result(proposals, proposals.next_request_id(), now=0.0))
+    assert error.reason is UnavailableReason.TOO_MANY_REQUESTS
+    assert not error.may_take_effect
 
 
 def test_timed_out_proposal_may_take_effect_only_if_it_was_handed_to_raft():
     """A request that the Raft core has accepted may still be committed."""
     proposals = make_tracker()
     taken, kept = proposals.next_request_id(), proposals.next_request_id()
-    first = proposals.wait_for_result(taken, now=0.0)
-    second = proposals.wait_for_result(kept, now=1.0)
-    third = proposals.wait_for_result(proposals.next_request_id(), now=9.0)
+    first = wait_for_result(proposals, taken, now=0.0)
+    second = wait_for_result(proposals, kept, now=1.0)
+    third = wait_for_result(proposals, proposals.next_request_id(), now=9.0)
     proposals.enqueue(taken, b"taken", now=0.0)
     proposals.enqueue(kept, b"kept", now=0.0)
     proposals.dequeue_batch(1)
@@ -110,14 +135,12 @@ def test_timed_out_proposal_may_take_effect_only_if_it_was_handed_to_raft():
 
 
 def test_queued_proposal_times_out_even_if_no_caller_is_waiting_for_it():
-    # One request is forwarded and one is canceled. A leader could appear hours later.
+    # The requests were forwarded. A leader could appear hours later.
     proposals = make_tracker()
     proposals.enqueue_forwarded(
         Propose(7, 1, 0, ((EntryKind.NORMAL, b"held"),)), now=1.0
     )
-    left = proposals.next_request_id()
-    proposals.wait_for_result(left, now=2.0).addErrback(lambda _: None).cancel()
-    proposals.enqueue(left, b"left", now=2.0)
+    proposals.enqueue(proposals.next_request_id(), b"left", now=2.0)
     proposals.enqueue(proposals.next_request_id(), b"young", now=9.0)
     proposals.expire(before=1.5, reason=lambda _: UnavailableReason.TIMED_OUT)
     assert proposals.peek_batch() == [b"left", b"young"]
@@ -129,8 +152,8 @@ def test_queued_proposal_times_out_even_if_no_caller_is_waiting_for_it():
 def test_errback_of_a_timed_out_proposal_may_cancel_another_proposal():
     proposals = make_tracker()
     first_id = proposals.next_request_id()
-    first = proposals.wait_for_result(first_id, now=0.0)
-    second = proposals.wait_for_result(proposals.next_request_id(), now=0.0)
+    first = wait_for_result(proposals, first_id, now=0.0)
+    second = wait_for_result(proposals, proposals.next_request_id(), now=0.0)
     second.addErrback(lambda _: None)
     first.addErrback(lambda _: second.cancel())
     proposals.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
@@ -147,7 +170,7 @@ def test_proposal_queue_frees_its_byte_capacity_when_requests_are_sent_or_expire
     assert not proposals.has_capacity(3)
     proposals.dequeue_batch(1)
     assert proposals.has_capacity(4)
-    late = proposals.wait_for_result(ids[2], now=0.0)
+    late = wait_for_result(proposals, ids[2], now=0.0)
     proposals.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
     assert not failure_of(late).may_take_effect
     assert proposals.has_capacity(6)
@@ -165,8 +188,8 @@ def test_proposal_queue_frees_its_byte_capacity_when_requests_are_sent_or_expire
 def test_stopping_fails_every_pending_proposal():
     proposals = make_tracker()
     sent, unsent = proposals.next_request_id(), proposals.next_request_id()
-    first = proposals.wait_for_result(sent, now=0.0)
-    second = proposals.wait_for_result(unsent, now=0.0)
+    first = wait_for_result(proposals, sent, now=0.0)
+    second = wait_for_result(proposals, unsent, now=0.0)
     proposals.enqueue(unsent, b"x", now=0.0)
     proposals.stop()
     error = failure_of(first)
@@ -178,7 +201,7 @@ def test_stopping_fails_every_pending_proposal():
 def test_errback_may_cancel_other_proposals_while_the_node_is_stopping():
     proposals = make_tracker()
     first, second, third = (
-        proposals.wait_for_result(proposals.next_request_id(), now=0) for _ in "123"
+        wait_for_result(proposals, proposals.next_request_id(), now=0) for _ in "123"
     )
     first.addErrback(lambda _: second.cancel())
     proposals.stop()
@@ -189,7 +212,7 @@ def test_errback_may_cancel_other_proposals_while_the_node_is_stopping():
 def test_rejected_proposal_fails_the_callers_deferred():
     proposals = make_tracker()
     request_id = proposals.next_request_id()
-    result = proposals.wait_for_result(request_id, now=0.0)
+    result = wait_for_result(proposals, request_id, now=0.0)
     proposals.reject(
         request_id, Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
     )
@@ -202,7 +225,7 @@ def test_rejected_proposal_fails_the_callers_deferred():
 def propose_with_observer(proposals, results):
     """Propose a request whose observer appends to a list; returns its ID and waiter."""
     request_id = proposals.next_request_id()
-    waiter = proposals.wait_for_result(request_id, now=0.0).addErrback(lambda _: None)
+    waiter = wait_for_result(proposals, request_id, now=0.0).addErrback(lambda _: None)
     proposals.add_apply_observer(request_id, results.append)
     proposals.enqueue(request_id, b"a", now=0.0)
     return request_id, waiter

@@ -10,7 +10,6 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from kvd.errors import KvdError, RequestError, Unavailable
-from kvd.frontend.space.quota import Quota
 from kvd.frontend.v3.calls import (
     AuditRecord,
     Caller,
@@ -21,10 +20,10 @@ from kvd.frontend.v3.calls import (
     UnaryResult,
 )
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.failures import raise_as_rpc_error, translate_error
+from kvd.frontend.v3.failures import translate_error
 from kvd.frontend.v3.kv.validation import TxnSummary
 from kvd.net.admission.apply_budget import APPLY_BUDGET_SECONDS, ProposalPermit
-from kvd.replica.node.interfaces import AppliedResult
+from kvd.replica.node.interfaces import AppliedResult, Withdraw
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.results import (
     ApplyResult,
@@ -49,7 +48,6 @@ class KeyProposer:
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
-        self._member = context.member
         self._request_bytes_max = context.config.max_request_bytes
         self._quota = context.quota
 
@@ -61,7 +59,7 @@ class KeyProposer:
         cost: int = 0,
         audit_record: AuditRecord | None = None,
         permit: ProposalPermit | None = None,
-    ) -> PendingRpc | Deferred[Encoded]:
+    ) -> PendingRpc:
         """
         Submit a write to Raft, and call ``respond`` with its result once it is applied.
 
@@ -76,28 +74,17 @@ class KeyProposer:
         body = entry + caller.encode_user_field()
         if len(body) > self._request_bytes_max:
             raise RequestRejected(rpc_errors.REQUEST_TOO_LARGE)
+        proposal = _Proposal(respond, permit, audit_record)
         try:
-            admitted = self._quota.admit(cost)
-            if admitted is None:
-                proposal = _Proposal(self._quota, cost, respond, permit, audit_record)
-                self._submit(proposal, caller, body, cost)
-                # The interceptor audits the errors that never reach the proposal.
-                if audit_record is not None:
-                    audit_record.proposal_reports_failure = True
-                return proposal
+            proposal.withdraw = self._quota.propose(
+                proposal, "v3", body, cost, caller.audit_observer()
+            )
         except (RequestError, Unavailable) as error:
             raise _as_rpc_error(error) from None
-        delayed = _Proposal(self._quota, cost, respond, permit, None)
-        admitted.addCallback(lambda _: self._submit(delayed, caller, body, cost))
-        admitted.addErrback(delayed.on_not_submitted)
-        return admitted.addCallback(lambda _: delayed.as_deferred())
-
-    def _submit(
-        self, proposal: _Proposal, caller: Caller, body: bytes, cost: int
-    ) -> None:
-        observer = caller.audit_observer()
-        self._member.propose_with_listener(proposal, "v3", body, observer)
-        self._quota.reserve(cost)
+        # The interceptor audits the errors that never reach the proposal.
+        if audit_record is not None:
+            audit_record.proposal_reports_failure = True
+        return proposal
 
     def propose_slow(
         self,
@@ -129,7 +116,7 @@ class KeyProposer:
                 raise
             finally:
                 scheduler.timing = previous
-            return pending.as_deferred() if isinstance(pending, PendingRpc) else pending
+            return pending.as_deferred()
 
         acquiring = context.admission.apply_budget.acquire(seconds)
         _StallTimeout(context, acquiring).start()
@@ -177,17 +164,15 @@ class _Proposal(PendingRpc):
     A KV request in flight through Raft, which delivers the response once it is applied.
     """
 
+    withdraw: Withdraw
+
     def __init__(
         self,
-        quota: Quota,
-        cost: int,
         respond: _Respond,
         permit: ProposalPermit | None,
         audit_record: AuditRecord | None,
     ) -> None:
         super().__init__()
-        self._quota: Final = quota
-        self._cost: Final = cost
         self._respond: Final = respond
         self._permit: Final = permit
         self._audit_record: Final = audit_record
@@ -196,7 +181,7 @@ class _Proposal(PendingRpc):
 
     def proposal_applied(self, applied: AppliedResult) -> None:
         """Build the response from the result of the applied proposal."""
-        listener = self._release_reservations()
+        listener = self._release_permit()
         if listener is None:
             return
         result = applied.value
@@ -226,24 +211,16 @@ class _Proposal(PendingRpc):
 
     def proposal_failed(self, error: KvdError) -> None:
         """Report the proposal's failure to the client as a v3 error."""
-        listener = self._release_reservations()
+        listener = self._release_permit()
         if listener is not None:
             self._fail(listener, _as_rpc_error(error))
 
-    def on_not_submitted(self, failure: Failure) -> Failure:
-        """Release the permit of a write that failed while it waited for space."""
-        if self._permit is not None:
-            self._permit.release()
-        is_canceled = isinstance(failure.value, CancelledError)
-        return failure if is_canceled else raise_as_rpc_error(failure)
-
-    def _release_reservations(self) -> ResponseCallbacks | None:
+    def _release_permit(self) -> ResponseCallbacks | None:
         """
-        Release the proposal's storage quota and its apply-time permit.
+        Release the proposal's share of the apply budget.
 
         :returns: the response callbacks, or None if the client is no longer waiting.
         """
-        self._quota.release(self._cost)
         if self._permit is not None:
             self._permit.release()
         listener, self.listener = self.listener, None
@@ -256,8 +233,9 @@ class _Proposal(PendingRpc):
         on_failure(Failure(error))  # type: ignore[no-untyped-call]  # untyped
 
     def cancel(self) -> None:
-        """Stop waiting for the result. The proposal may still be applied."""
+        """Stop waiting, and withdraw the proposal. It may already have been sent."""
         super().cancel()
+        self.withdraw()
         if self._audit_record is not None:
             self._audit_record.record_failure(CancelledError())
         if self._rendering is not None:

@@ -37,7 +37,7 @@ from kvd.frontend.v3.lease.sharing import (
 )
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import V3Identity
-from kvd.store.mvcc.leases import Lease
+from kvd.store.mvcc.leases import LEASE_BYTES, Lease
 from kvd.store.mvcc.ranges import ITEM_BYTES
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 from kvd.store.protobuf import messages as pb
@@ -138,8 +138,7 @@ class Leases:
     async def _grant(
         self, caller: Caller, requested_id: int, is_shared: bool, ttl: int
     ) -> Grant:
-        if (admitted := self._quota.admit_lease()) is not None:
-            await admitted
+        self._quota.check_lease_count()
         lease_id = requested_id
         while not lease_id or (
             not requested_id and lease_id in self.machine.lessor.leases
@@ -151,7 +150,7 @@ class Leases:
         grant = pb.LeaseGrantRequest(TTL=min(ttl, TTL_MAX), ID=lease_id)
         if caller.audit_record is not None:
             caller.audit_record.set_request(grant)
-        done = await propose(self._member, caller, grant)
+        done = await propose(self._quota, caller, grant, LEASE_BYTES)
         return Grant(lease_id, grant.TTL, done.revision)
 
     async def lease_revoke(
@@ -160,7 +159,7 @@ class Leases:
         if is_shared_id(request.ID):
             await self._member.read_index()
             self._shared.check_revocation(request.ID, caller.principal)
-        done = await propose(self._member, caller, request)
+        done = await propose(self._quota, caller, request)
         return self.headers.encode(done.revision, pb.LeaseRevokeResponse())
 
     # -- Reads -------------------------------------------------------------------------
