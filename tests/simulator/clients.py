@@ -11,7 +11,9 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.errors import RequestError, Unavailable
-from kvd.replica.node.interfaces import AppliedResult
+from kvd.replica.node.interfaces import AppliedResult, ProposalListener, Withdraw
+from kvd.replica.node.proposals import deferred_result
+from kvd.store.membership.feature_level import BOUND_PROPOSALS
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.events import Event
 from kvd.testing.clock import Timer
@@ -22,6 +24,7 @@ from tests.simulator.event_log import (
     OpenWatch,
     read_locally,
 )
+from tests.simulator.invariants import Violated
 from tests.simulator.linearizability import KeyState, Operation, Outcome
 from tests.simulator.roaming_client import RoamingClient
 
@@ -56,6 +59,7 @@ _WEIGHTS = {
     "glance": 5,
     "tree": 6,
 }
+_PATIENCE_SECONDS = (0.0, 0.02, 0.02, 0.1, 0.1, 0.1, 0.3, 0.3)
 _NAMES = tuple(_WEIGHTS)
 _CUMULATED = tuple(
     sum(list(_WEIGHTS.values())[: place + 1]) for place in range(len(_WEIGHTS))
@@ -156,7 +160,7 @@ class SimulatedClient:
         if not runs:
             self._schedule_next()
             return
-        run = self._random.choice(runs)
+        run = self._choose_member(runs)
         name = self._random.choices(_NAMES, cum_weights=_CUMULATED)[0]
         if name == "glance":
             run.process.after(HOP_SECONDS, self._read_locally, run)
@@ -167,6 +171,9 @@ class SimulatedClient:
             self._schedule_next()
             return
         self.submit(name, run)
+
+    def _choose_member(self, runs: list[CheckedRun]) -> CheckedRun:
+        return self._random.choice(runs)
 
     def _read_locally(self, run: CheckedRun) -> None:
         key = self._random.choice(KEYS)
@@ -255,13 +262,18 @@ class SimulatedClient:
                 lambda _: self._read(pending.run, operation.key)
             )
         else:
-            result = node.propose("v2", command_of(operation, expiration)).addCallback(
-                lambda applied: self._applied(pending, applied)
-            )
+            result = self._propose(
+                pending, command_of(operation, expiration)
+            ).addCallback(lambda applied: self._applied(pending, applied))
         result.addCallbacks(
             lambda outcome: self._on_outcome(pending, outcome),
             lambda failure: self._on_error(pending, failure),
         )
+
+    def _propose(
+        self, pending: _PendingRequest, body: bytes
+    ) -> Deferred[AppliedResult]:
+        return pending.run.node.propose("v2", body)
 
     def _read(self, run: CheckedRun, key: str) -> Outcome:
         try:
@@ -320,6 +332,50 @@ class SimulatedClient:
             self._cluster.histories.operations.append(operation)
         if not self.stopped:
             self._schedule_next()
+
+
+class ImpatientClient(SimulatedClient):
+    """
+    Gives up on its writes early, and continues at another member.
+
+    A member sends no write after its client has left. Each attempt is bound to the term
+    in which it was sent, so an abandoned write must not be applied in a later one.
+    """
+
+    _abandoned_at: CheckedRun | None = None
+
+    def _choose_member(self, runs: list[CheckedRun]) -> CheckedRun:
+        others = [run for run in runs if run is not self._abandoned_at]
+        self._abandoned_at = None
+        return self._random.choice(others or runs)
+
+    def _propose(
+        self, pending: _PendingRequest, body: bytes
+    ) -> Deferred[AppliedResult]:
+        run = pending.run
+        is_bound = run.cluster.feature_level >= BOUND_PROPOSALS
+        last_term = math.inf
+        withdrawals: list[Withdraw] = []
+
+        def propose(listener: ProposalListener) -> Withdraw:
+            withdrawals.append(run.node.propose_with_listener(listener, "v2", body))
+            return withdrawals[0]
+
+        def leave() -> None:
+            nonlocal last_term
+            if withdrawals and not pending.finished:
+                self._cluster.counts["write_abandoned"] += 1
+                self._abandoned_at, last_term = run, run.node.term
+                withdrawals[0]()  # Unlike canceling, this still reports the outcome.
+                self._on_unknown_outcome(pending)
+
+        def check(applied: AppliedResult) -> AppliedResult:
+            if is_bound and applied.term > last_term:
+                raise Violated(f"sent after its client had left: {pending.operation}")
+            return applied
+
+        run.process.after(self._random.choice(_PATIENCE_SECONDS), leave)
+        return deferred_result(propose).addCallback(check)
 
 
 def command_of(operation: Operation, expiration_ns: int | None) -> bytes:

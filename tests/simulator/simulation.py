@@ -53,6 +53,7 @@ FEATURE_SHARES = {
     "has_short_log": 1 / 7,
     "has_wal_disk": 1 / 4,
     "early_elections": 1 / 4,
+    "has_impatient_client": 1 / 3,
 }
 """
 The probability of each flag of :class:`SeedPlan`.
@@ -93,6 +94,7 @@ class SeedPlan:
     :ivar has_short_log: whether members keep only a few applied entries in memory.
     :ivar has_wal_disk: whether the WAL has a file system of its own.
     :ivar early_elections: whether members suspect a silent leader early.
+    :ivar has_impatient_client: whether a client gives up on its writes early.
     """
 
     seed: int
@@ -120,6 +122,7 @@ class SeedPlan:
     has_short_log: bool = False
     has_wal_disk: bool = False
     early_elections: bool = False
+    has_impatient_client: bool = False
     forced: str = ""
 
 

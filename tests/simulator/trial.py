@@ -13,7 +13,13 @@ from typing import TYPE_CHECKING
 from kvd.frontend.v3.calls import Caller
 from tests.simulator.auth_client import AuthClient
 from tests.simulator.availability import AvailabilityChecker
-from tests.simulator.clients import KEYS, TREES, SimulatedClient, WatchingClient
+from tests.simulator.clients import (
+    KEYS,
+    TREES,
+    ImpatientClient,
+    SimulatedClient,
+    WatchingClient,
+)
 from tests.simulator.cluster import CheckedCluster
 from tests.simulator.event_log import read_locally
 from tests.simulator.failovers import FailoverChecker
@@ -79,14 +85,16 @@ class Trial:
             pause_seconds=plan.pause_seconds,
             forced=forced,
         )
+        kinds = [SimulatedClient] * plan.clients
+        kinds += [ImpatientClient] * plan.has_impatient_client
         self._clients = [
-            SimulatedClient(
+            kind(
                 number,
                 cluster,
                 Random(f"{self._seed} client {number}"),
                 think_seconds=plan.think_seconds,
             )
-            for number in range(first_client, first_client + plan.clients)
+            for number, kind in enumerate(kinds, first_client)
         ]
         self._auth_client = AuthClient(
             number, cluster, Random(f"{self._seed} granting")

@@ -2,11 +2,15 @@
 
 from math import inf
 
+import pytest
+from twisted.internet.defer import CancelledError
+
 from kvd.errors import Unavailable
 from kvd.replica.node.proposals import ProposalTracker
-from kvd.store.v2.commands import Op
+from kvd.store.v2.commands import Command, Op, encode_command
 from tests.simulator.upgrades import FIRST_RELEASE
 
+from .mutants_helpers import expect_in_ordinary_seeds
 from .scenario import Scenario
 
 
@@ -82,3 +86,31 @@ def test_short_process_pause_does_not_fail_requests():
     leader.process.resume()
     scenario.until(lambda: results)
     assert scenario.value(leader, "/k") == "v"
+
+
+def test_seeds_find_a_write_that_is_sent_after_its_client_has_left(monkeypatch):
+    monkeypatch.setattr(ProposalTracker, "_withdraw", lambda _self, _sequence: None)
+    expect_in_ordinary_seeds(
+        "sent after its client had left",
+        lambda plan: plan.has_impatient_client and plan.members > 1,
+    )
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_abandoned_write_does_not_overwrite_its_clients_next_one(role):
+    scenario = Scenario(3, request_timeout_seconds=7.0)
+    leader = scenario.lead()
+    own = leader if role == "leader" else scenario.others(leader)[0]
+    scenario.put(leader, "/owner", "nobody")
+    scenario.settle()
+    scenario.isolate(own.member_id)
+    write = own.node.propose("v2", encode_command(Command(Op.SET, "/owner", "old")))
+    scenario.run(2.0)
+    write.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    scenario.put(scenario.lead(), "/owner", "new")
+    scenario.heal()
+    scenario.run(5.0)
+    scenario.settle()
+    assert {scenario.value(run, "/owner") for run in scenario.cluster.serving()} == {
+        "new"
+    }
