@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 _FRAMING: Final = frozenset((b"content-length", b"transfer-encoding"))
 _FRAMING_AND_CREDENTIALS: Final = _FRAMING.union(CREDENTIAL_FIELDS)
 _CONNECTION: Final = b"connection"
+# The site, Klein and the member each keep parsed forms of the target and the headers.
+_HEAD_COPIES: Final = 4
+_FIELD_BYTES: Final = 64
 
 
 def resource(
@@ -222,9 +225,9 @@ def _convert_web_request(request: Request, client: ClientIdentity) -> CallReques
     names = path.split(b"/")[1:]
     prefix_length = max(0, len(names) - len(request.postpath or ()))
     content = cast(BinaryIO, request.content)
+    size = content.seek(0, SEEK_END)
 
     def read_body(bytes_max: int) -> bytes | None:
-        size = content.seek(0, SEEK_END)
         content.seek(0)
         return None if size > bytes_max else content.read()
 
@@ -238,6 +241,9 @@ def _convert_web_request(request: Request, client: ClientIdentity) -> CallReques
     if request.clientproto == b"HTTP/2" and request.getHeader(b"host") is None:
         # The member expects a Host header, which HTTP/2 requests may omit.
         fields.append((b"Host", b""))
+    head_bytes = len(request.uri) + sum(
+        _FIELD_BYTES + len(name) + len(value) for name, value in fields
+    )
     return CallRequest(
         method=request.method,
         target=b"/" + b"/".join(names[prefix_length:]) + mark + query,
@@ -248,4 +254,5 @@ def _convert_web_request(request: Request, client: ClientIdentity) -> CallReques
         is_http10=request.clientproto == b"HTTP/1.0",
         trusted=request.isSecure(),
         web_request=request,
+        held_bytes=_HEAD_COPIES * head_bytes + size,
     )

@@ -242,15 +242,11 @@ def test_request_is_aborted_after_the_drain_timeout(embedded):
         result(write)
 
 
-def test_requests_are_queued_up_to_a_limit_until_the_member_has_started(
-    embedded,
-):
-    queue = CallQueue(waiting_max=2)
+def test_requests_are_queued_without_a_limit_until_the_member_has_started(embedded):
+    queue = CallQueue(waiting_max=1)
     client = embedded.client(calls=queue)
-    first, second, third = (client.set(f"/{number}", "") for number in range(3))
+    first, second = (client.set(f"/{number}", "") for number in range(2))
     embedded.clock.advance(0)
-    with pytest.raises(NoResponse, match="too many requests: 2 are already queued"):
-        result(third)
     first.addErrback(lambda failure: None)
     first.cancel()
     fourth = client.set("/4", "")
@@ -274,14 +270,11 @@ def test_closing_the_request_queue_fails_its_requests_with_the_given_reason(embe
     assert not embedded.member.proposals
 
 
-def test_in_flight_requests_are_limited_by_the_maximum_connections_option():
+def test_in_process_requests_are_not_limited_by_the_maximum_connections_option():
     embedded = EmbeddedMember(connections_max=2)
     client = embedded.client()
     writes = [client.set(f"/{number}", "") for number in range(3)]
-    embedded.clock.advance(0)
-    with pytest.raises(NoResponse, match="too many requests: 2 are already in flight"):
-        result(writes[2])
-    assert [item.node.key for item in embedded.settle(*writes[:2])] == ["/0", "/1"]
+    assert [item.node.key for item in embedded.settle(*writes)] == ["/0", "/1", "/2"]
 
 
 def test_host_whitelist_does_not_apply_in_process():

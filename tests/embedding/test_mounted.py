@@ -20,6 +20,7 @@ from twisted.web.server import Request, Site
 
 from kvd.embedding import resource
 from kvd.embedding.mounted import MemberResource
+from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.net.http.call_queue import CallQueue
 from tests.embedding.mounted_helpers import (
     MountedMember,
@@ -446,7 +447,7 @@ def test_stalled_watch_counts_against_the_memory_budget_and_is_eventually_aborte
     assert ledger.used_bytes > 100_000
     transport.producer.resumeProducing()
     outer.site.clock.advance(0)
-    assert ledger.used_bytes == 0
+    assert ledger.used_bytes == SMALL_BYTES
     outer.site.clock.pump([1] * 6)
     assert not transport.disconnecting
     transport.producer.pauseProducing()
@@ -465,3 +466,41 @@ def test_request_body_counts_against_the_memory_budget_until_the_response_is_sen
     outer.port.settle()
     assert transport.value().startswith(b"HTTP/1.1 201 Created")
     assert ledger.used_bytes == 0
+
+
+@pytest.mark.parametrize("is_open", [True, False], ids=["serving", "starting"])
+def test_flood_of_watches_stays_within_the_budget_and_spares_other_requests(is_open):
+    outer = MountedMember(
+        client_memory_bytes=20 * SMALL_BYTES, connections_max=5, is_open=is_open
+    )
+    ledger = outer.site.admission.ledger
+    for _ in range(100):
+        channel, _ = outer.connect()
+        channel.dataReceived(_request("/kvd", "GET", "/v2/keys/a?wait=true"))
+    probe, transport = outer.connect()
+    probe.dataReceived(_request("/kvd", "GET", "/health"))
+    renewal = outer.client().set("/lock", "", ttl=6)
+    outer.clock.advance(0)
+    assert 10 < len(outer.site.calls) <= 21
+    assert ledger.used_bytes <= ledger.budget_bytes
+    outer.site.start_serving()
+    assert outer.settle(renewal).node.key == "/lock"
+    assert transport.value().startswith(b"HTTP/1.1 200 ")
+
+
+def test_watch_is_charged_for_the_headers_and_body_that_the_site_keeps():
+    outer = MountedMember()
+    channel, _ = outer.connect()
+    head, body = f"Cookie: {'c' * 10_000}\r\n", "b" * 50_000
+    channel.dataReceived(_request("/kvd", "GET", "/v2/keys/a?wait=true", head, body))
+    assert outer.site.admission.ledger.used_bytes > 80_000
+
+
+def test_only_requests_from_the_site_are_limited_before_the_member_has_started():
+    calls = CallQueue(waiting_max=1)
+    outer = MountedMember(calls=calls)
+    assert outer.request_site("GET", "/version") == b""
+    assert outer.request_site("GET", "/version").startswith(b"HTTP/1.1 503 ")
+    own = outer.client(calls=calls).get("/")
+    calls.connect(outer.site)
+    assert outer.settle(own).node.dir

@@ -20,8 +20,8 @@ class CallQueue:
     """
     Queues in-process HTTP requests until the member's ``HttpPort`` can take them.
 
-    :param waiting_max: the maximum number of queued requests. Further ones are
-        rejected.
+    :param waiting_max: the number of queued requests beyond which those from a site
+        are rejected. In-process requests are the host's to limit.
     """
 
     def __init__(self, *, waiting_max: int) -> None:
@@ -87,7 +87,7 @@ class CallQueue:
         elif self._port is not None:
             self._has_new_request |= call.is_in_process
             self._port.submit(call)
-        elif len(self._waiting) >= self._waiting_max:
+        elif len(self._waiting) >= self._waiting_max and not call.is_in_process:
             call.reject(f"too many requests: {self._waiting_max} are already queued")
         else:
             self._waiting[call] = None

@@ -13,13 +13,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Protocol, cast
+from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from kvd.base.class_logger import ClassLogger
+from kvd.net.admission.control import SHED
 from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation
 from kvd.net.admission.principals import Flow, Task
 from kvd.net.http import common_responses
@@ -46,6 +47,9 @@ if TYPE_CHECKING:
 STOPPING = "the member is stopping"
 STOPPED = "the member has stopped"
 
+# The memory of a request in ``twisted.web`` and Klein, without its headers and body.
+_MOUNTED_BYTES: Final = 12 << 10
+
 
 @attrs.frozen(kw_only=True)
 class CallRequest:
@@ -59,6 +63,7 @@ class CallRequest:
     :ivar prefix: the percent-encoded path prefix that an enclosing site has consumed.
     :ivar trusted: true to skip checking ``Host`` against ``host-whitelist``.
     :ivar web_request: the original request, if a ``twisted.web`` site received it.
+    :ivar held_bytes: the memory in which that site keeps its headers and body.
     """
 
     method: bytes
@@ -70,6 +75,7 @@ class CallRequest:
     is_http10: bool = False
     trusted: bool = False
     web_request: WebRequest | None = None
+    held_bytes: int = 0
 
 
 class ResponseSink(Protocol):
@@ -128,18 +134,12 @@ class Call:
         self._parsed_request: Request | None = None
         self._pending_response: Deferred[AnyResponse] | None = None
         self._stream: BodyProducer | None = None
-        # Memory reserved for a request from an embedding Twisted site: first for its
-        # body, and later for its response if that is paused.
+        # The memory of a mounted request. An HTTP/2 stream has its own reservations.
         self._memory: MemoryReservation | None = None
         self._finished = False
         self.is_blocked = False
 
     # -- Called by the client ----------------------------------------------------------
-
-    @property
-    def address(self) -> str:
-        """The client's IP address, or "" if it has none."""
-        return self._request.client.address
 
     @property
     def is_in_process(self) -> bool:
@@ -173,25 +173,16 @@ class Call:
         As on kvd's own port, the response is aborted if that lasts too long.
         """
         self.is_blocked = True
-        if self._server is not None and not self._finished:
-            self._reserve_memory(self._server, SMALL_BYTES).start_stall_timer()
-
-    def _reserve_memory(self, server: BasePort, size: int) -> MemoryReservation:
-        if self._memory is None:
-            flow = cast(Flow, self._flow)
-            self._memory = server.admission.ledger.reserve(flow, lambda _: self.abort())
-        self._memory.resize(size)
-        return self._memory
-
-    def _release_memory(self) -> None:
-        memory, self._memory = self._memory, None
-        if memory is not None:
-            memory.close()
+        if self._memory is not None:
+            self._memory.resize(self._mounted_bytes() + SMALL_BYTES)
+            self._memory.start_stall_timer()
 
     def resume(self) -> None:
         """Resume a streamed response, because the client is reading again."""
         self.is_blocked = False
-        self._release_memory()
+        if self._memory is not None:
+            self._memory.stop_stall_timer()
+            self._memory.resize(self._mounted_bytes())
         if self._server is not None and self._flow is not None:
             self._server.scheduler.run_or_queue_request(self._flow, self._resume_stream)
 
@@ -206,14 +197,31 @@ class Call:
 
     # -- Called by the port and the call queue -----------------------------------------
 
+    def admit(self, server: BasePort) -> None:
+        """Start charging the request's CPU time and memory to its client."""
+        client = self._request.client
+        self._flow = client.flow or server.track_connection(client)
+        if self._request.web_request is not None:
+            self._memory = server.admission.ledger.reserve(self._flow, self._shed)
+            self._memory.resize(self._mounted_bytes())
+
+    def _mounted_bytes(self) -> int:
+        # Ordinary requests all have the same size, so the ledger sheds the oldest
+        # first. Those are watches, and not health checks or renewals.
+        return max(_MOUNTED_BYTES + self._request.held_bytes, SMALL_BYTES)
+
+    def _shed(self, _is_shed: bool) -> None:
+        if self.has_started:
+            self.abort()
+        else:
+            self.reject(SHED)
+
     def start(self, server: BasePort) -> None:
         """
         Serve the request now, or queue it if other clients are waiting for CPU time.
         """
-        if self._finished or self._flow is not None:
+        if self._finished or self._flow is None or self._run_task is not None:
             return
-        client = self._request.client
-        self._flow = client.flow or server.track_connection(client)
         self._flow.requests += 1
         self._run_task = partial(self._run_handler, server)
         server.scheduler.run_or_queue_request(self._flow, self._run_task)
@@ -318,13 +326,10 @@ class Call:
                 request.form_problem = TOO_LARGE
             else:
                 request.body = body
-                if call.web_request is not None and len(body) > SMALL_BYTES:
-                    self._reserve_memory(server, len(body))
         return handler, request
 
     def _write_response(self, response: AnyResponse) -> None:
         self._pending_response = None
-        self._release_memory()
         server = self._server
         if self._finished or server is None:
             return
@@ -375,7 +380,9 @@ class Call:
 
     def _mark_finished(self) -> None:
         self._finished = True
-        self._release_memory()
+        memory, self._memory = self._memory, None
+        if memory is not None:
+            memory.close()
         stream, self._stream = self._stream, None
         response, self._pending_response = self._pending_response, None
         if stream is not None:

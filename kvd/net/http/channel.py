@@ -311,6 +311,11 @@ class Http1Connection:
             return not (parser.is_reading_body or parser.unparsed_bytes)
         return not self.has_request_in_progress
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the connection has an idle watch or a waiting lock."""
+        return self._request is not None and self.is_idle
+
     # -- Admission control -------------------------------------------------------------
 
     def _cancel_request(self, is_shed: bool) -> None:

@@ -32,11 +32,9 @@ class ConnectionsByPrincipal:
     def add(self, connection: PortConnection) -> None:
         """Add a connection, and regroup it whenever a user authenticates on it."""
         self.remove(connection)
-        flow = connection.flow
-        flow.on_move = partial(self.add, connection)
+        connection.flow.on_move = partial(self.add, connection)
         owner = self._owners[connection] = _owner_of(connection)
-        pool = self._anonymous if flow.principal.is_anonymous else self._identified
-        pool.add(connection, owner)
+        self._pool_of(connection).add(connection, owner)
 
     def remove(self, connection: PortConnection) -> None:
         """Remove a connection, if it is present."""
@@ -53,6 +51,7 @@ class ConnectionsByPrincipal:
         Return a connection to close so that a new one can be accepted, or None.
 
         Unauthenticated connections go first, and then those of the largest principal.
+        If no client has more than its share, a connection that only waits makes way.
         """
         anonymous, reserved = self._anonymous, len(self._owners) // _LOGIN_SHARE + 1
         pool = anonymous if len(anonymous.items) > reserved else self._identified
@@ -60,8 +59,17 @@ class ConnectionsByPrincipal:
             # No address stands out, and the largest may be a client that has just
             # opened its pool. The oldest connection has had the most time to log in.
             return next(iter(anonymous.items))
-        group = pool.find_group_to_shrink(_owner_of(new))
-        return None if group is None else self._least_active(group)
+        principal, network = owner = _owner_of(new)
+        group = pool.find_group_to_shrink(owner)
+        if group is not None:
+            return self._least_active(group)
+        # Only a client that has no connection may displace another client's.
+        own = self._pool_of(new).groups.get(principal)
+        return _newest_waiting(pool if own is None else own.groups.get(network, own))
+
+    def _pool_of(self, connection: PortConnection) -> FairSet[PortConnection]:
+        is_anonymous = connection.flow.principal.is_anonymous
+        return self._anonymous if is_anonymous else self._identified
 
     def _least_active(self, group: FairSet[PortConnection]) -> PortConnection | None:
         """Prefer a connection that has been idle, and avoid one that is serving."""
@@ -78,6 +86,20 @@ class ConnectionsByPrincipal:
             group.items.move_to_end(connection)
             self._responses[connection] = connection.responses_sent
         return victim
+
+
+def _newest_waiting(group: FairSet[PortConnection]) -> PortConnection | None:
+    """
+    Return a connection that has only watches or lock requests, or None.
+
+    The new connection may carry a health check or a renewal, for example from a load
+    balancer. Choosing the newest leaves the established watches alone.
+    """
+    for connection in list(islice(reversed(group.items), CANDIDATES_MAX)):
+        if connection.is_waiting and not connection.flow.renewal_streams:
+            return connection
+        group.items.move_to_end(connection, last=False)
+    return None
 
 
 def _owner_of(connection: PortConnection) -> Owner:

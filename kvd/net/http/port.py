@@ -10,7 +10,6 @@ from twisted.internet.interfaces import IAddress, IDelayedCall, IReactorTime
 
 from kvd.config import Config
 from kvd.net.admission.control import AdmissionControl
-from kvd.net.admission.shared_limit import SharedLimit
 from kvd.net.http import common_responses
 from kvd.net.http.base_port import BasePort
 from kvd.net.http.calls import STOPPING, Call
@@ -51,9 +50,6 @@ class HttpPort(BasePort):
         )
         # the in-process and HTTP/2 requests in flight; a dict is used as an ordered set
         self.calls: dict[Call, None] = {}
-        # Limits concurrent in-process, embedded and HTTP/2 requests, with a fair share
-        # for each client address.
-        self._call_quota = SharedLimit(config.connections_max)
         self._drained: Deferred[None] | None = None
         self._drain_call: IDelayedCall | None = None
         self._last_requests_call: IDelayedCall | None = None
@@ -160,27 +156,20 @@ class HttpPort(BasePort):
         Accept an in-process, embedded or HTTP/2 request (a *call*), and serve it once
         the server is ready.
 
-        ``connections-max`` limits calls separately from connections, and calls beyond
-        it are rejected. A remote address may use no more of the limit than it leaves
-        free for others.
+        Calls are limited only by the memory that is charged for them. A limit on their
+        number would let watches crowd out health checks and renewals.
         """
         if self.is_draining:
             call.reject(STOPPING)
-        elif not self._call_quota.acquire(call.address, 1):
-            call.reject(f"too many requests: {len(self.calls)} are already in flight")
         else:
             self.calls[call] = None
             call.on_finished = self._on_call_finished
+            call.admit(self)
             if self.is_open or call.request_line_starts_with(self.early):
                 call.start(self)
 
     def _on_call_finished(self, call: Call) -> None:
-        """
-        Stop counting a finished in-process or HTTP/2 request against
-        ``connections-max``.
-        """
-        if self.calls.pop(call, self) is None:
-            self._call_quota.release(call.address, 1)
+        self.calls.pop(call, None)
         self._finish_drain_if_idle()
 
     # -- Checks that apply to every route ----------------------------------------------

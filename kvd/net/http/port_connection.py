@@ -32,6 +32,10 @@ class PortConnection(Protocol):
         such as watches.
         """
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the connection has requests, which all wait for an event."""
+
     def resume(self) -> None:
         """Process buffered requests, now that the server has started serving."""
 

@@ -318,6 +318,11 @@ class Http2Connection:
         """Whether every stream, if any, is only waiting for an event, like a watch."""
         return all(stream.receiver.is_idle for stream in self._layer.streams.values())
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether there are streams, which are all waiting for an event."""
+        return bool(self._layer.streams) and self.is_idle
+
     def _abort_to_free_memory(self, _is_shed: bool) -> None:
         self.abort()
 

@@ -17,7 +17,7 @@ def start_member():
     yield start
     for member in members:
         member.clients.clear()
-        for connection in list(member.site.connections):
+        for connection in [*member.site.connections, *member.site._rejected]:
             connection.connectionLost()
         member.settle()
         assert_nothing_is_charged(member.admission)

@@ -263,3 +263,26 @@ def test_json_response_on_http2_keeps_one_rendered_chunk_at_a_time(start_member)
         member.settle()
         assert member.ledger.used_bytes <= 70 * KIB
     assert call.data.endswith(b'"count":"1"}')
+
+
+@pytest.mark.parametrize("protocol", ["grpc", "http1"])
+def test_renewal_does_not_make_way_for_a_watcher_at_the_connection_limit(
+    start_member, protocol
+):
+    member = start_member(connections_max=2)
+    member.call("LeaseGrant", pb.LeaseGrantRequest(ID=7, TTL=60))
+    watcher = member.connect("balancer")
+    watcher.start("Watch", pb.WatchRequest(create_request={"key": b"a"}))
+    member.settle()
+    if protocol == "grpc":
+        renewer = member.connect("balancer")
+        renewal = renewer.start("LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=7))
+        member.settle()
+    else:
+        client = member.post("balancer", "lease/keepalive", {"ID": 7})
+    member.connect("balancer")
+    assert member.site._rejected == {watcher.client.protocol}
+    if protocol == "grpc":
+        assert (renewal.response.TTL, renewal.status) == (60, None)
+    else:
+        assert b'"TTL":"60"' in client.output

@@ -24,7 +24,6 @@ def test_address_using_every_connection_slot_is_evicted_to_admit_other_addresses
     port = make_port(connections_max=4)
     greedy = [port.connect("a").send(WATCH) for _ in range(4)]
     assert all(client.output for client in greedy)
-    assert port.connect("a").output.startswith(b"HTTP/1.1 503 ")
     others = [port.connect("b"), port.connect("b")]
     assert ends(greedy) == ["closed", "closed", "open", "open"]
     assert greedy[0].output == b"0\r\n\r\n"  # the client will resume from an index
@@ -36,6 +35,30 @@ def test_address_using_every_connection_slot_is_evicted_to_admit_other_addresses
         client.lose()
     assert not port.site.connections
     assert not port.site._by_principal._owners
+
+
+@pytest.mark.parametrize("addresses", ["aaaa", "bcde"], ids=["balancer", "fleet"])
+def test_watches_at_the_limit_make_way_for_a_health_check(make_port, addresses):
+    port = make_port(connections_max=4)
+    watches = [port.connect(address).send(WATCH) for address in addresses]
+    assert port.connect("a").send(GET).output.startswith(b"HTTP/1.1 200 ")
+    assert ends(watches) == ["open", "open", "open", "closed"]
+
+
+def test_client_with_a_connection_does_not_displace_the_watches_of_others(make_port):
+    port = make_port(connections_max=3)
+    clients = [port.connect("a").send(WATCH), port.connect("b").send(WATCH)]
+    clients.append(port.connect("c"))
+    assert port.connect("c").output.startswith(b"HTTP/1.1 503 ")
+    assert ends(clients) == ["open"] * 3
+
+
+def test_watch_behind_many_idle_connections_is_found_by_a_later_attempt(make_port):
+    port = make_port(connections_max=CANDIDATES_MAX + 1)
+    watch = port.connect("a").send(WATCH)
+    for _ in range(CANDIDATES_MAX + 2):
+        port.connect("a")
+    assert watch.end == "closed"
 
 
 def test_address_with_a_single_connection_is_never_evicted(make_port):

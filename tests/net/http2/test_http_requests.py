@@ -158,7 +158,7 @@ def test_expect_100_continue_gets_an_interim_response(client):
     assert client.responses[other].status == 200
 
 
-def test_request_beyond_the_concurrent_request_limit_gets_503(make_port):
+def test_watches_do_not_use_up_a_limit_that_other_requests_need(make_port):
     client = Http2Client(make_port(connections_max=1))
     watch = [
         (":method", "GET"),
@@ -168,7 +168,7 @@ def test_request_beyond_the_concurrent_request_limit_gets_503(make_port):
     ]
     client.begin(watch, last=True)
     client.settle()
-    assert client.fetch("GET", "/version").status == 503
+    assert client.fetch("GET", "/health").status == 200
 
 
 def test_overdue_request_body_gets_408(make_port):

@@ -336,21 +336,6 @@ def test_open_streams_of_one_address_cannot_exceed_the_memory_budget():
     assert 200 <= len(still_open) <= MIB // STREAM_BYTES
 
 
-def test_one_client_address_cannot_use_up_the_concurrent_request_limit(make_port):
-    port = make_port(connections_max=10)
-    watch = [*REQUEST[:2], (":path", "/v2/keys/a?wait=true"), REQUEST[3]]
-    greedy = RawClient(port, address="greedy")
-    greedy.send(b"".join([headers(2 * item + 1, watch) for item in range(10)]))
-    assert len(port.site.calls) == 5
-    other = RawClient(port, address="other")
-    other.send(headers(1, watch))
-    assert len(port.site.calls) == 6
-    other.client.lose()
-    greedy.client.lose()
-    port.settle()
-    assert not port.site.calls
-
-
 def test_draining_connections_close_even_without_a_ping_ack(make_port):
     # Otherwise they would occupy the slots for connections being rejected with 503.
     port = make_port(connections_max=5)
