@@ -39,10 +39,10 @@ from kvd.net.http.exchange import (
     as_value_or_deferred,
 )
 from kvd.net.http.headers import HeaderBlock
-from kvd.net.http.origins import has_ambient_credentials, make_private
 from kvd.net.http.port import HttpPort, empty, not_found, reject_cross_origin
 from kvd.net.http.port_connection import PortConnection
 from kvd.net.http.request_line import RequestLine
+from kvd.net.http.screening import has_ambient_credentials, make_private
 from kvd.net.http2.connection import Http2Connection
 from kvd.net.tls.port import has_peer_certificate
 

@@ -38,7 +38,6 @@ from kvd.frontend.v2.stats import StatsApi
 from kvd.net.http.common_responses import JSON, METRICS, method_not_allowed, plain_error
 from kvd.net.http.exchange import AnyResponse, PendingResponse, Response, RouteResult
 from kvd.net.http.headers import HeaderBlock
-from kvd.net.http.origins import may_be_forged_get
 from kvd.net.http.request_line import RequestLine
 from kvd.net.http.resources import (
     endpoint,
@@ -47,6 +46,7 @@ from kvd.net.http.resources import (
     render_routing_error,
     url_map_of,
 )
+from kvd.net.http.screening import may_be_forged_get
 
 _READ_METHODS: Final = ("GET", "HEAD")
 

@@ -17,7 +17,7 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.life_cycle import ServedMethod
 from kvd.net.http.exchange import ClientIdentity
-from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE, has_ambient_credentials
+from kvd.net.http.screening import CROSS_ORIGIN_MESSAGE, has_ambient_credentials
 from kvd.net.http2.request_headers import TIMEOUT
 from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
 from kvd.store.mvcc.rpc_errors import Rejection, Status

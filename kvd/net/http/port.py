@@ -16,9 +16,9 @@ from kvd.net.http.calls import STOPPING, Call
 from kvd.net.http.channel import Http1Connection
 from kvd.net.http.exchange import ClientIdentity, Handler, Request, Response
 from kvd.net.http.headers import HeaderBlock
-from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE, OriginPolicy
 from kvd.net.http.port_connection import PortConnection
 from kvd.net.http.request_line import CONNECT, RequestLine, redirect
+from kvd.net.http.screening import CROSS_ORIGIN_MESSAGE, OriginPolicy
 
 DRAIN_SECONDS: Final = 5.0
 """How long a shutdown waits for in-flight responses."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.net.http.origins import OriginPolicy
+from kvd.net.http.screening import OriginPolicy
 
 NAMED = "https://console.example"
 
