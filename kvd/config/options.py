@@ -286,6 +286,10 @@ class Config:
         ("*",),
         StringList(),
         "Host header values accepted over plain HTTP; * or empty accepts all",
+        difference=(
+            "kvd also checks the gRPC calls of browsers, and requests of plain HTTP "
+            "pages to which a load balancer has added TLS"
+        ),
     )
     log_level: str = etcd_option(
         "info",

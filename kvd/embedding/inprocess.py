@@ -76,6 +76,7 @@ class InProcess:
             return fail(RequestNotSentError(_WRONG_ENDPOINT))
         headers = {**_HEADERS, **(options.get("headers") or {})}
         data: bytes = options.get("data") or b""
+        names = () if self._user is None else (self._user,)
         request = CallRequest(
             method=method.encode("ascii"),
             target=f"{slash}{target}".encode("ascii"),
@@ -84,8 +85,7 @@ class InProcess:
                 for name, value in headers.items()
             ],
             body=lambda limit: data if len(data) <= limit else None,
-            client=ClientIdentity(names=() if self._user is None else (self._user,)),
-            trusted=True,
+            client=ClientIdentity(names=names, channel="in-process"),
         )
         response = InProcessResponse(request, self._clock)
         self._port.submit(response.call)

@@ -114,6 +114,7 @@ class MemberResource(Resource):
     def render(self, request: Request) -> int:
         """Submit a request with any HTTP method to the member."""
         client = self._identify_client(request)
+        client.channel = "tls" if request.isSecure() else "plain"
         writer = WebRequestResponseWriter(request)
         writer.call = call = Call(_convert_web_request(request, client), writer)
         # Cancel the member's handling of the request once the request is over: either
@@ -252,7 +253,6 @@ def _convert_web_request(request: Request, client: ClientIdentity) -> CallReques
         client=client,
         prefix=b"".join(b"/" + name for name in names[:prefix_length]),
         is_http10=request.clientproto == b"HTTP/1.0",
-        trusted=request.isSecure(),
         web_request=request,
         held_bytes=_HEAD_COPIES * head_bytes + size,
     )

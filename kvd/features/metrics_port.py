@@ -11,7 +11,6 @@ from kvd.base.services import FunctionService
 from kvd.config import Config
 from kvd.net.http.common_responses import go_style_text_response, plain_error
 from kvd.net.http.exchange import Handler, Request, Response
-from kvd.net.http.headers import HeaderBlock
 from kvd.net.http.port import DRAIN_SECONDS, HttpPort, not_found
 from kvd.net.http.request_line import RequestLine
 from kvd.net.listeners.listeners import ListenerGroup
@@ -76,7 +75,9 @@ class MetricsPort(HttpPort):
 
         return FunctionService("metrics port", start, stop)
 
-    def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:  # noqa: ARG002 -- no header counts
+    def route(
+        self, line: RequestLine, *_: object, **__: object
+    ) -> tuple[str, Handler, int]:
         """Return the request's path, its handler, and a body size limit of 0."""
         path = line.path
         elsewhere = self.path_redirect_handler(line)

@@ -30,7 +30,7 @@ from kvd.frontend.v2.watches import Watches
 from kvd.frontend.v3.calls import Rpcs
 from kvd.frontend.v3.gateway.handler import PREFIXES as GATEWAY_PREFIXES
 from kvd.frontend.v3.gateway.handler import Gateway
-from kvd.net.http.common_responses import NOT_FOUND
+from kvd.net.http.common_responses import NOT_FOUND, misdirected_request, plain_error
 from kvd.net.http.exchange import (
     AnyResponse,
     ClientIdentity,
@@ -39,10 +39,16 @@ from kvd.net.http.exchange import (
     as_value_or_deferred,
 )
 from kvd.net.http.headers import HeaderBlock
-from kvd.net.http.port import HttpPort, empty, not_found, reject_cross_origin
+from kvd.net.http.port import HttpPort, constant_handler, empty, not_found
 from kvd.net.http.port_connection import PortConnection
 from kvd.net.http.request_line import RequestLine
-from kvd.net.http.screening import has_ambient_credentials, make_private
+from kvd.net.http.screening import (
+    CROSS_ORIGIN_MESSAGE,
+    Exposure,
+    Screen,
+    Verdict,
+    make_private,
+)
 from kvd.net.http2.connection import Http2Connection
 from kvd.net.tls.port import has_peer_certificate
 
@@ -54,6 +60,7 @@ if TYPE_CHECKING:
 _BELOW_PREFIX: Final = f"{PREFIX}/"
 _BELOW_IMPORT: Final = "/v2/import/"
 _TOKENS: Final = "/new"
+_SERVE: Final = Verdict.SERVE  # Looking up an enum member is slow.
 _PATHS_OF_V2: Final = ("/v2/", _TOKENS)
 # Any site may link to these pages, which are the same for all users.
 _LINK_TARGETS: Final = ("/", "/ui", "/ui/", "/health", "/metrics", "/version")
@@ -122,7 +129,8 @@ class ClientPort(HttpPort):
         self._request_bytes_max = config.max_v2_request_bytes
         self._make_routes = make_routes
         self.started_ns: Final = wall_time_ns()
-        self.services = Services(rpcs, self)
+        self._screen = Screen(config)
+        self.services = Services(rpcs, self, self._screen)
         heartbeats = Heartbeats(clock, self.scheduler, member.node.read_index)
         self.gateway: Gateway | None = None
         if rpcs and config.enable_grpc_gateway:
@@ -151,7 +159,9 @@ class ClientPort(HttpPort):
         self._audited = _without_audit if audit is None else audit.wrap_handler
         self.keys = self._audited(self._keys.handle, is_for_keys=True)
         self._render_audited = self._audited(self.render)
-        self._reject_cross_origin = self._audited(reject_cross_origin)
+        self._reject_cross_origin = self._audited(
+            constant_handler(plain_error(403, CROSS_ORIGIN_MESSAGE))
+        )
 
     def request_latencies(self) -> list[Histogram]:
         """
@@ -204,6 +214,7 @@ class ClientPort(HttpPort):
         self,
         line: RequestLine,
         fields: HeaderBlock,
+        client: ClientIdentity,
         web_request: server.Request | None = None,
     ) -> tuple[str, Handler, int]:
         """
@@ -213,18 +224,18 @@ class ClientPort(HttpPort):
         origin is checked last.
 
         Keys and the JSON gateway take the fast path, which calls the operations behind
-        their Klein routes directly. ``docs/design/http.rst`` has the measurements.
-
-        :param web_request: see :meth:`route_embedded_request`.
+        their Klein routes directly. ``docs/design/http.rst`` has the measurements. A
+        request from a ``twisted.web`` site never bypasses Klein.
         """
         path = line.path
-        # Skip the Host check in the usual case that all hosts are allowed. The method
-        # call would cost as much as the rest of the routing.
-        rejecting_handler = (
-            None if self.any_host else self.disallowed_host_handler(line, fields)
-        )
-        if rejecting_handler is not None:
-            return path, rejecting_handler, 0
+        # Most requests need no screening, which would cost as much as the routing.
+        verdict: Verdict = _SERVE
+        if fields.is_from_browser or self._screen.checks_hosts:
+            host = (fields.host if line.host is None else line.host) or b""
+            values = dict(reversed(fields.fields))
+            verdict = self._screen.check(client, host, values, self._exposure(line))
+            if verdict is Verdict.WRONG_HOST:
+                return path, constant_handler(misdirected_request(host)), 0
         if line.method == "OPTIONS" and path != "*":
             return path, empty, 0
         path_handler = None if line.clean else self.path_redirect_handler(line)
@@ -246,28 +257,26 @@ class ClientPort(HttpPort):
             render = partial(self.render, web_request=web_request)
             is_audited = handler is self._render_audited
             handler = self._audited(render) if is_audited else render
-        if fields.is_from_browser:
-            is_foreign = self._is_from_foreign_page(line, fields)
-            if is_foreign and not self._is_open_to_foreign_pages(line, fields):
-                return path, self._reject_cross_origin, 0
-            handler = partial(self._serve_browser, handler, is_foreign=is_foreign)
-        return path, handler, limit
+        if verdict is _SERVE:
+            return path, handler, limit
+        if verdict is Verdict.CROSS_ORIGIN:
+            return path, self._reject_cross_origin, 0
+        return path, partial(_serve_privately, handler), limit
+
+    def _exposure(self, line: RequestLine) -> Exposure:
+        path = line.path
+        if path.startswith(GATEWAY_PREFIXES):
+            may_write = self.gateway is not None and self.gateway.may_write(path)
+        else:
+            may_write = line.method not in {"GET", "HEAD"} or path == _TOKENS
+        if may_write:
+            return Exposure.NONE
+        return Exposure.LINK if path in _LINK_TARGETS else Exposure.READ
 
     def form_bytes_max(self, line: RequestLine, fields: HeaderBlock) -> int:
         """Return the body limit of a v2 key request. As in Go, only forms are read."""
         wants_form = fields.form and line.method in {"PUT", "POST"}
         return self._request_bytes_max if wants_form else 0
-
-    def route_embedded_request(
-        self, line: RequestLine, fields: HeaderBlock, web_request: server.Request
-    ) -> tuple[str, Handler, int]:
-        """
-        Route a request that an enclosing ``twisted.web`` site received.
-
-        Unlike :meth:`route`, this never bypasses Klein, and it reuses the site's
-        request object.
-        """
-        return self.route(line, fields, web_request)
 
     def render(
         self, request: Request, web_request: server.Request | None = None
@@ -296,43 +305,11 @@ class ClientPort(HttpPort):
         """The Klein application that serves this port."""
         return self._make_routes(self)
 
-    def _is_from_foreign_page(self, line: RequestLine, fields: HeaderBlock) -> bool:
-        """Return whether a page that ``cors`` does not name has caused a request."""
-        is_link = not fields.origin and fields.get(b"sec-fetch-mode") == b"navigate"
-        if is_link and line.path in _LINK_TARGETS:
-            return False
-        host = fields.host if line.host is None else line.host
-        # Chromium omits Sec-Fetch-Site for WebSockets. Any other request that lacks it
-        # has left the browser as plain HTTP, even if a load balancer then used TLS.
-        # Some WebSocket libraries claim an http:// origin even over TLS. A page cannot
-        # pose as one, because it cannot set the headers of a WebSocket.
-        is_https = (
-            line.secure
-            and fields.requests_websocket()
-            and fields.get(b"user-agent").startswith(b"Mozilla/")
-        )
-        return self.origins.is_cross_origin(
-            fields.origin, host or b"", fields.fields, is_https=is_https
-        )
 
-    def _is_open_to_foreign_pages(self, line: RequestLine, fields: HeaderBlock) -> bool:
-        """Return whether any page may send a request, if it borrows no credentials."""
-        path = line.path
-        if not path.startswith(GATEWAY_PREFIXES):
-            return line.method in {"GET", "HEAD"} and path != _TOKENS
-        if fields.requests_websocket() and "*" not in self.settings.cors:
-            return False  # Browsers do not apply CORS to WebSockets.
-        return self.gateway is None or not self.gateway.may_write(path)
-
-    def _serve_browser(
-        self, handler: Handler, request: Request, *, is_foreign: bool
-    ) -> AnyResponse | Deferred[AnyResponse]:
-        """Serve a request, unless a foreign page borrows the browser's credentials."""
-        if not has_ambient_credentials(request.client, request.headers.fields):
-            return as_value_or_deferred(handler(request))
-        if is_foreign:
-            return as_value_or_deferred(self._reject_cross_origin(request))
-        response = as_value_or_deferred(handler(request))
-        if isinstance(response, Deferred):
-            return response.addCallback(make_private)
-        return make_private(response)
+def _serve_privately(
+    handler: Handler, request: Request
+) -> AnyResponse | Deferred[AnyResponse]:
+    response = as_value_or_deferred(handler(request))
+    if isinstance(response, Deferred):
+        return response.addCallback(make_private)
+    return make_private(response)

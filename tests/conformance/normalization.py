@@ -138,7 +138,12 @@ def normalize_response(
     moving = b"Time" in response.body or bool(numbers) or "<bad " in body
     lines = [
         response.status,
-        *(_normalize_header(*header, moving=moving) for header in response.headers),
+        *(
+            _normalize_header(name, value, moving=moving)
+            for name, value in response.headers
+            # kvd adds this for the origins that ``cors`` names (differences.rst).
+            if name != "Access-Control-Allow-Credentials"
+        ),
         f"({response.framing}{'' if response.complete else ', not complete'})",
         body,
     ]

@@ -17,7 +17,7 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.life_cycle import ServedMethod
 from kvd.net.http.exchange import ClientIdentity
-from kvd.net.http.screening import CROSS_ORIGIN_MESSAGE, has_ambient_credentials
+from kvd.net.http.screening import CROSS_ORIGIN_MESSAGE, Exposure, Screen, Verdict
 from kvd.net.http2.request_headers import TIMEOUT
 from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
 from kvd.store.mvcc.rpc_errors import Rejection, Status
@@ -28,7 +28,12 @@ if TYPE_CHECKING:
 
 # Maximum length of client input that is quoted in an error message.
 _SHOWN_BYTES: Final = 256
-_CROSS_ORIGIN: Final = Rejection(Status.PERMISSION_DENIED, CROSS_ORIGIN_MESSAGE)
+_SCREENED: Final = {
+    Verdict.CROSS_ORIGIN: Rejection(Status.PERMISSION_DENIED, CROSS_ORIGIN_MESSAGE),
+    Verdict.WRONG_HOST: Rejection(
+        Status.PERMISSION_DENIED, "host-whitelist does not list the requested host"
+    ),
+}
 
 
 class Services:
@@ -39,9 +44,9 @@ class Services:
     :ivar counts: the call counters of each method.
     """
 
-    def __init__(self, rpcs: Rpcs, port: HttpPort) -> None:
+    def __init__(self, rpcs: Rpcs, port: HttpPort, screen: Screen) -> None:
         self._port = port
-        self._origins = port.origins
+        self._screen = screen
         self.served = {path: ServedMethod(rpc, port) for path, rpc in rpcs.items()}
         self.counts = [served.counts for served in self.served.values()]
         self._names = {path.split("/")[1] for path in rpcs}
@@ -77,15 +82,12 @@ class Services:
             return _CallRejecter(self._unknown_method_error(headers.path))
         traits = METHODS[headers.path.decode("ascii")].traits
         headers.is_read_only = bool(traits & READ_ONLY_TRAITS)
-        if (
-            (origin := fields.get(b"origin"))
-            and self._origins.is_cross_origin(origin, headers.authority, headers.fields)
-            and (
-                not headers.is_read_only
-                or has_ambient_credentials(client, headers.fields)
-            )
-        ):
-            return _CallRejecter(_CROSS_ORIGIN)
+        exposure = Exposure.READ if headers.is_read_only else Exposure.NONE
+        verdict = self._screen.check(
+            client, headers.authority, fields, exposure, is_grpc=True
+        )
+        if verdict in _SCREENED:
+            return _CallRejecter(_SCREENED[verdict])
         encoding = fields.get(b"grpc-encoding")
         if encoding and encoding not in ENCODINGS:
             shown = encoding[:_SHOWN_BYTES].decode("latin-1")

@@ -89,18 +89,20 @@ class BasePort(Factory):
         self.scheduler = self.admission.scheduler
         self._sweep_call: IDelayedCall | None = None
 
-    def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
+    def route(
+        self,
+        line: RequestLine,
+        fields: HeaderBlock,
+        client: ClientIdentity,
+        web_request: server.Request | None = None,
+    ) -> tuple[str, Handler, int]:
         """
         Return a request's normalized path, its handler and its body size limit.
 
         A limit of 0 means that the route reads no body.
-        """
-        raise NotImplementedError
 
-    def route_embedded_request(
-        self, line: RequestLine, fields: HeaderBlock, web_request: server.Request
-    ) -> tuple[str, Handler, int]:
-        """Like :meth:`route`, for a request that a ``twisted.web`` site received."""
+        :param web_request: the original request, if a ``twisted.web`` site received it.
+        """
         raise NotImplementedError
 
     def limit_connections(self, connections: int) -> None:

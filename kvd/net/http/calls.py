@@ -60,8 +60,8 @@ class CallRequest:
     :ivar fields: the header fields, except those that describe the body's framing.
     :ivar body: takes a size limit in bytes, and returns the body, or None if it is
         larger.
+    :ivar client: the client of an HTTP/2 connection, or else one for just this request.
     :ivar prefix: the percent-encoded path prefix that an enclosing site has consumed.
-    :ivar trusted: true to skip checking ``Host`` against ``host-whitelist``.
     :ivar web_request: the original request, if a ``twisted.web`` site received it.
     :ivar held_bytes: the memory in which that site keeps its headers and body.
     """
@@ -73,7 +73,6 @@ class CallRequest:
     client: ClientIdentity = attrs.field(factory=ClientIdentity)
     prefix: bytes = b""
     is_http10: bool = False
-    trusted: bool = False
     web_request: WebRequest | None = None
     held_bytes: int = 0
 
@@ -129,6 +128,7 @@ class Call:
         self.on_finished: Callable[[Call], None] | None = None
         self._server: BasePort | None = None
         self._flow: Flow | None = None
+        self._owns_flow = False  # The request has no connection that kvd knows of.
         self._run_task: Task | None = None
         self._origin = b""
         self._parsed_request: Request | None = None
@@ -144,7 +144,7 @@ class Call:
     @property
     def is_in_process(self) -> bool:
         """Whether the request came neither through a site nor over HTTP/2."""
-        return self._request.web_request is None and self._request.client.flow is None
+        return self._request.client.channel == "in-process"
 
     @property
     def has_started(self) -> bool:
@@ -200,7 +200,10 @@ class Call:
     def admit(self, server: BasePort) -> None:
         """Start charging the request's CPU time and memory to its client."""
         client = self._request.client
-        self._flow = client.flow or server.track_connection(client)
+        if client.flow is None:
+            self._owns_flow = True
+            client.flow = server.track_connection(client)
+        self._flow = client.flow
         if self._request.web_request is not None:
             self._memory = server.admission.ledger.reserve(self._flow, self._shed)
             self._memory.resize(self._mounted_bytes())
@@ -306,18 +309,9 @@ class Call:
         """
         call = self._request
         line, block = _parse_request_line_and_headers(server, call)
-        if call.web_request is None:
-            path, handler, limit = server.route(line, block)
-        else:
-            path, handler, limit = server.route_embedded_request(
-                line, block, call.web_request
-            )
+        path, handler, limit = server.route(line, block, call.client, call.web_request)
         request = Request(line.method, path, line.query, block, line.is_http10)
         request.client = call.client
-        if call.client.flow is None:
-            request.client = ClientIdentity(
-                call.client.address, call.client.names, self._flow, call.client.login
-            )
         if block.expects_other:
             return lambda _: common_responses.EXPECTATION_FAILED, request
         if limit:
@@ -393,7 +387,7 @@ class Call:
             if self._run_task is not None:
                 self._flow.held.pop(self._run_task, None)
                 self._run_task = None
-            if self._request.client.flow is None:
+            if self._owns_flow:
                 self._flow.close()
         if self.on_finished is not None:
             self.on_finished(self)
@@ -403,7 +397,7 @@ def body_bytes_max(server: BasePort, request: CallRequest) -> int:
     """Return the body size limit of a request's route, or 0 if it takes no body."""
     try:
         _, _, bytes_max = server.route(
-            *_parse_request_line_and_headers(server, request)
+            *_parse_request_line_and_headers(server, request), request.client
         )
     except BadRequestError:
         return 0
@@ -428,7 +422,7 @@ def _parse_request_line_and_headers(
         b"%b %b HTTP/1.%d" % (request.method, request.target, not request.is_http10),
         first=False,
     )
-    line = line._replace(secure=request.trusted, prefix=request.prefix)
+    line = line._replace(prefix=request.prefix)
     return line, _parse_header_block(server.blocks, request)
 
 

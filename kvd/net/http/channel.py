@@ -139,7 +139,8 @@ class Http1Connection:
         ledger = self._port.admission.ledger
         self._request_memory = ledger.reserve(self._flow, self._cancel_request)
         self._unsent_memory = ledger.reserve(self._flow, self._cancel_response)
-        self._parser.secure = is_secure(self._transport)
+        self._client.channel = "tls" if is_secure(self._transport) else "plain"
+        self._parser.client = self._client
         shrink_transport_buffers(self._transport)
         if self._port.admit_connection(self):
             self._transport.registerProducer(self, True)

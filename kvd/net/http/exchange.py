@@ -16,6 +16,7 @@ SWITCHING_PROTOCOLS: Final = 101
 """Status 101: a response that upgrades its HTTP/1 connection to another protocol."""
 
 Login: TypeAlias = Literal["", "certificate", "host"]
+Channel: TypeAlias = Literal["plain", "tls", "in-process"]
 
 
 class ClientIdentity:
@@ -30,6 +31,7 @@ class ClientIdentity:
     :ivar flow: tracks its connection's CPU time and memory; None without a
         connection.
     :ivar login: how the client was admitted, even if that names no user.
+    :ivar channel: how its requests reach the member.
     """
 
     def __init__(
@@ -38,7 +40,9 @@ class ClientIdentity:
         names: tuple[str, ...] = (),
         flow: Flow | None = None,
         login: Login = "",
+        channel: Channel = "plain",
     ) -> None:
+        self.channel = channel
         self.address = address
         self.names = names
         self.flow = flow

@@ -8,7 +8,7 @@ therefore validated once and cached by its bytes (see ``docs/design/http.rst``).
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
@@ -233,11 +233,6 @@ def _interpret_fields(
     expects_other = bool(expectations) and not awaits_continue
     form, form_problem = _parse_content_type(values.get(b"content-type", b""))
     token = find_token(values)
-    is_from_browser = (
-        b"origin" in values
-        or b"sec-fetch-site" in values
-        or values.get(b"user-agent", b"").startswith(b"Mozilla/")
-    )
     return HeaderBlock(
         length,
         coding is not None,
@@ -252,8 +247,20 @@ def _interpret_fields(
         tuple(fields),
         values.get(b"authorization") or token,
         token,
-        is_from_browser,
+        is_from_browser(values),
     )
+
+
+def is_from_browser(values: Mapping[bytes, bytes]) -> bool:
+    """Return whether a browser may have sent a request with these header fields."""
+    return (
+        b"origin" in values or b"sec-fetch-site" in values or is_browser_agent(values)
+    )
+
+
+def is_browser_agent(values: Mapping[bytes, bytes]) -> bool:
+    """Return whether the ``User-Agent`` field is that of a browser."""
+    return values.get(b"user-agent", b"").startswith(b"Mozilla/")
 
 
 def find_token(values: dict[bytes, bytes]) -> bytes:

@@ -14,11 +14,9 @@ from kvd.net.http import common_responses
 from kvd.net.http.base_port import BasePort
 from kvd.net.http.calls import STOPPING, Call
 from kvd.net.http.channel import Http1Connection
-from kvd.net.http.exchange import ClientIdentity, Handler, Request, Response
-from kvd.net.http.headers import HeaderBlock
+from kvd.net.http.exchange import ClientIdentity, Handler, Response
 from kvd.net.http.port_connection import PortConnection
 from kvd.net.http.request_line import CONNECT, RequestLine, redirect
-from kvd.net.http.screening import CROSS_ORIGIN_MESSAGE, OriginPolicy
 
 DRAIN_SECONDS: Final = 5.0
 """How long a shutdown waits for in-flight responses."""
@@ -33,8 +31,6 @@ class HttpPort(BasePort):
 
     Connections are accepted immediately, but their requests wait until
     :meth:`start_serving`.
-
-    :ivar any_host: true if ``host-whitelist`` allows every host.
     """
 
     def __init__(
@@ -53,9 +49,6 @@ class HttpPort(BasePort):
         self._drained: Deferred[None] | None = None
         self._drain_call: IDelayedCall | None = None
         self._last_requests_call: IDelayedCall | None = None
-        self.any_host = "*" in config.host_whitelist or not config.host_whitelist
-        self.origins = OriginPolicy(config.cors)
-        self._hosts = frozenset(host.encode("utf-8") for host in config.host_whitelist)
 
     # -- Life cycle --------------------------------------------------------------------
 
@@ -174,18 +167,6 @@ class HttpPort(BasePort):
 
     # -- Checks that apply to every route ----------------------------------------------
 
-    def disallowed_host_handler(
-        self, line: RequestLine, fields: HeaderBlock
-    ) -> Handler | None:
-        """Return an error handler if ``host-whitelist`` omits the host, else None."""
-        # TLS hostname verification already prevents DNS rebinding.
-        if self.any_host or line.secure:
-            return None
-        host = fields.host if line.host is None else line.host
-        return (
-            None if _host_name(host or b"") in self._hosts else _reject_disallowed_host
-        )
-
     def path_redirect_handler(self, line: RequestLine) -> Handler | None:
         """
         Return a handler that redirects a non-normalized path, or responds to the
@@ -204,14 +185,6 @@ class HttpPort(BasePort):
         return constant_handler(common_responses.moved_permanently(line.method, target))
 
 
-def _host_name(host: bytes) -> bytes:
-    """Strip the port from a host, if there is one, like Go's ``net.SplitHostPort``."""
-    if host.startswith(b"["):
-        name, bracket, port = host[1:].partition(b"]")
-        return name if bracket and port.startswith(b":") else host
-    return host.partition(b":")[0] if host.count(b":") == 1 else host
-
-
 def constant_handler(response: Response) -> Handler:
     """Return a handler that gives the same response to every request."""
     return lambda _request: response
@@ -223,14 +196,5 @@ empty = constant_handler(common_responses.EMPTY)
 not_found = constant_handler(common_responses.NOT_FOUND)
 """The handler that responds with 404, for example to requests for a disabled API."""
 
-reject_cross_origin = constant_handler(
-    common_responses.plain_error(403, CROSS_ORIGIN_MESSAGE)
-)
-"""Handler for a cross-origin request that the ``cors`` option does not allow."""
-
 _empty_star = constant_handler(common_responses.EMPTY_STAR)
 _bad_star = constant_handler(common_responses.BAD_STAR)
-
-
-def _reject_disallowed_host(request: Request) -> Response:
-    return common_responses.misdirected_request(request.headers.host or b"")

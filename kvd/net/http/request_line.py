@@ -53,7 +53,6 @@ class RequestLine(ValueClass):
     :ivar query: the raw query string, decoded with ``surrogateescape``.
     :ivar host: the host of an absolute-form target, which overrides the ``Host``
         header.
-    :ivar secure: true if the request arrived over TLS. The connection sets this.
     :ivar prefix: the percent-encoded path prefix that an enclosing site has consumed.
     """
 
@@ -64,7 +63,6 @@ class RequestLine(ValueClass):
         "is_http10",
         "clean",
         "host",
-        "secure",
         "prefix",
     )
 
@@ -76,7 +74,6 @@ class RequestLine(ValueClass):
         is_http10: bool,
         clean: bool,
         host: bytes | None = None,
-        secure: bool = False,
         prefix: bytes = b"",
     ) -> None:
         self.method: Final = method
@@ -85,7 +82,6 @@ class RequestLine(ValueClass):
         self.is_http10: Final = is_http10
         self.clean: Final = clean
         self.host: Final = host
-        self.secure = secure
         self.prefix: Final = prefix
 
 

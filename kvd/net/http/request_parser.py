@@ -20,7 +20,7 @@ from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.net.http.base_port import BasePort
 from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody
 from kvd.net.http.common_responses import EXPECTATION_FAILED
-from kvd.net.http.exchange import Handler, Request
+from kvd.net.http.exchange import NO_CLIENT, Handler, Request
 from kvd.net.http.headers import (
     BAD_REQUEST,
     CACHED_BLOCK_BYTES_MAX,
@@ -83,14 +83,14 @@ class RequestParser:
     Buffers the bytes of one connection and parses requests from them.
 
     :ivar continue_due: true if the connection should send ``100 Continue``.
-    :ivar secure: true if the connection uses TLS.
+    :ivar client: the connection's client, for which requests are screened.
     :ivar head_bytes: the memory of the latest request's line and headers.
     """
 
     def __init__(self, port: BasePort) -> None:
         self._port = port
         self._blocks = port.blocks
-        self.secure = False
+        self.client = NO_CLIENT
         self._data: bytes | bytearray = b""
         self._position = 0  # offset of the first unparsed byte
         # unparsed bytes already searched for the blank line that ends the headers
@@ -282,10 +282,9 @@ class RequestParser:
     def _route(self, line: RequestLine, fields: HeaderBlock) -> ParsedRequest | None:
         """Route a request whose headers are complete, and start reading its body."""
         is_http10 = line.is_http10
-        line.secure = self.secure
         if line.method == "POST":
             self._blank_bytes = _BLANK_BYTES_MAX
-        path, handler, limit = self._port.route(line, fields)
+        path, handler, limit = self._port.route(line, fields, self.client)
         # One character can make Python use four bytes for each of the others.
         if self.head_bytes > SMALL_BYTES:
             self.head_bytes += getsizeof(path) + getsizeof(line.query)

@@ -20,6 +20,7 @@ _CORS = (
     "Access-Control-Allow-Methods: POST, GET, OPTIONS, PUT, DELETE\r\n"
     "Access-Control-Allow-Origin: {origin}\r\n"
 )
+_CREDENTIALS = "Access-Control-Allow-Credentials: true\r\n"
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 LAST_CHUNK = b"0\r\n\r\n"
 
@@ -49,13 +50,17 @@ class ResponseEncoder:
     """Encodes HTTP/1 responses, and caches the ``Date`` header for one second."""
 
     def __init__(self, *, cors: Sequence[str], wall_time_ns: Callable[[], int]) -> None:
-        self._any_origin = "*" in cors
-        self._origins = frozenset(origin.encode("utf-8") for origin in cors)
+        # The CORS headers of each named origin, whose pages may also use credentials.
+        self._named_cors = {
+            origin.encode(): (_CREDENTIALS + _CORS.format(origin=origin)).encode()
+            for origin in cors
+            if origin not in {"*", ""}
+        }
         self._wall_time_ns = wall_time_ns
         self._second = -1
         self._date = b""
         self._date_and_length = b""
-        any_cors = _CORS.format(origin="*") if self._any_origin else ""
+        any_cors = _CORS.format(origin="*") if "*" in cors else ""
         self._any_cors = any_cors.encode("ascii")
         self._bare_starts = {
             status: f"HTTP/1.1 {status} {reason}\r\n".encode("ascii")
@@ -77,7 +82,7 @@ class ResponseEncoder:
             size > LENGTH_MAX
             or response.late
             or not (response.cors and response.framed)
-            or (origin and not self._any_origin)
+            or (origin and origin in self._named_cors)
         ):
             return self.encode_response(
                 response, origin=origin, is_http10=False, bodiless=False, connection=b""
@@ -169,10 +174,11 @@ class ResponseEncoder:
         :param origin: the request's origin, ``b""`` if it has none, or None to omit
             CORS headers.
         """
-        start = (self._bare_starts if origin is None else self._starts)[status]
+        start = self._bare_starts[status]
         if is_http10:
             start = start.replace(b"HTTP/1.1", b"HTTP/1.0", 1)
-        return b"".join((start, self._cors_for(origin), headers, self.date_header()))
+        cors = b"" if origin is None else self.cors_headers(origin)
+        return b"".join((start, cors, headers, self.date_header()))
 
     def encode_stream_headers(
         self, response: StreamedResponse, request: Request, *, last: bool
@@ -198,13 +204,7 @@ class ResponseEncoder:
 
     def cors_headers(self, origin: bytes) -> bytes:
         """Return the CORS headers for a request from this origin."""
-        return self._any_cors + self._cors_for(origin)
-
-    def _cors_for(self, origin: bytes | None) -> bytes:
-        """Return CORS headers if the origin is explicitly allowed, else ``b""``."""
-        if self._any_origin or origin is None or origin not in self._origins:
-            return b""
-        return _CORS.format(origin=origin.decode("utf-8")).encode("utf-8")
+        return self._named_cors.get(origin, self._any_cors)
 
     def _update_date(self, second: int) -> None:
         self._second = second

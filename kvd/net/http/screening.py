@@ -1,16 +1,22 @@
 """
-Keeps the pages of other sites from writing, and from using a browser's credentials.
+Decides whether a request's host and origin are acceptable, whatever its protocol.
 
-``docs/design/http.rst`` explains the rules.
+This keeps the pages of other sites from writing, and from using a browser's
+credentials. ``docs/design/http.rst`` explains the rules.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from typing import Final
+from collections.abc import Mapping
+from enum import Enum, auto
+from typing import Final, TypeAlias
 
+from kvd.config import Config
 from kvd.net.http.exchange import AnyResponse, ClientIdentity
-from kvd.net.http.headers import HeaderBlock
+from kvd.net.http.headers import HeaderBlock, is_browser_agent, is_from_browser
+
+Fields: TypeAlias = Mapping[bytes, bytes]
+"""The first value of each header field, by its lowercase name."""
 
 _DEFAULT_PORTS: Final = {b"http": b":80", b"https": b":443"}
 _SITE: Final = b"sec-fetch-site"
@@ -28,69 +34,150 @@ CROSS_ORIGIN_MESSAGE: Final = (
 )
 
 
-class OriginPolicy:
+class Exposure(Enum):
+    """What the pages of other sites may do with a route."""
+
+    NONE = auto()
+    READ = auto()  # send requests that borrow no credentials
+    LINK = auto()  # also navigate to it, with any credentials
+
+
+class Verdict(Enum):
+    """The result of screening a request."""
+
+    SERVE = auto()
+    SERVE_PRIVATELY = auto()  # see make_private()
+    WRONG_HOST = auto()
+    CROSS_ORIGIN = auto()
+
+
+class Screen:
     """
-    Recognizes the requests that a browser sends for a page of another origin.
+    Enforces ``host-whitelist`` and ``cors``.
 
-    :param cors: the origins that count as the member's own. ``*`` names none.
+    :ivar checks_hosts: False if every request that is not from a browser passes.
     """
 
-    def __init__(self, cors: Sequence[str]) -> None:
-        self._allowed_origins = frozenset(map(str.encode, cors)) - {b"*", b""}
+    def __init__(self, config: Config) -> None:
+        hosts = config.host_whitelist
+        self.checks_hosts: Final = bool(hosts) and "*" not in hosts
+        self._hosts: Final = frozenset(map(str.encode, hosts))
+        self._named_origins: Final = frozenset(map(str.encode, config.cors)) - {
+            b"*",
+            b"",
+        }
+        self._allows_any_reader: Final = "*" in config.cors
 
-    def is_cross_origin(
+    def check(
         self,
-        origin: bytes,
+        client: ClientIdentity,
         host: bytes,
-        fields: Collection[tuple[bytes, bytes]],
+        fields: Fields,
+        exposure: Exposure,
         *,
-        is_https: bool = False,
-    ) -> bool:
+        is_grpc: bool = False,
+    ) -> Verdict:
         """
-        Return whether a request is cross-origin and not allowed by the ``cors`` option.
+        Screen a request.
+
+        :param host: the requested host, including its port.
+        :param is_grpc: gRPC clients send any name as their host, so only those of
+            browsers are checked.
+        """
+        is_browser = is_from_browser(fields)
+        if (
+            self.checks_hosts
+            and (is_browser or not is_grpc)
+            and _may_be_rebound(client, fields)
+            and _host_name(host) not in self._hosts
+        ):
+            return Verdict.WRONG_HOST
+        if not is_browser:
+            return Verdict.SERVE
+        is_ambient = _has_ambient_credentials(client, fields)
+        is_link = (
+            not fields.get(b"origin") and fields.get(b"sec-fetch-mode") == b"navigate"
+        )
+        if _is_websocket(fields) and not self._allows_any_reader:
+            exposure = Exposure.NONE  # Browsers do not apply CORS to WebSockets.
+        if (
+            (is_ambient or exposure is Exposure.NONE)
+            and not (is_link and exposure is Exposure.LINK)
+            and self._is_foreign(client, host, fields)
+        ):
+            return Verdict.CROSS_ORIGIN
+        return Verdict.SERVE_PRIVATELY if is_ambient else Verdict.SERVE
+
+    def _is_foreign(self, client: ClientIdentity, host: bytes, fields: Fields) -> bool:
+        """
+        Return whether a page of another origin, which ``cors`` omits, sent a request.
 
         ``Sec-Fetch-Site`` takes precedence over comparing the origin with the host. A
         proxy may rewrite ``Host``, and ``http://kvd`` is a different origin from
         ``https://kvd``.
-
-        :param origin: the ``Origin`` header, which links and images do not have.
-        :param host: the requested host, including its port.
-        :param fields: the request's header fields, with lowercase names.
-        :param is_https: true if only an HTTPS page can have the member's origin.
         """
-        if origin in self._allowed_origins:
+        origin = fields.get(b"origin", b"")  # Links and images have none.
+        if origin in self._named_origins:
             return False
-        for name, value in fields:
-            if name == _SITE:
-                return value != b"same-origin" if origin else value not in _OWN_SITES
+        if _SITE in fields:
+            return fields[_SITE] not in (_OWN_SITES[:1] if origin else _OWN_SITES)
         if not origin:
             return False
-        scheme, _, site = origin.lower().partition(b"://")
-        if is_https and scheme != b"https":
+        # Chromium omits Sec-Fetch-Site for WebSockets, even over TLS.
+        if client.channel == "tls" and _is_websocket(fields) and _is_plain_page(fields):
             return True
+        scheme, _, site = origin.lower().partition(b"://")
         own = {site, site + _DEFAULT_PORTS.get(scheme, b"")}
         return not site or host.lower() not in own
 
 
-def has_ambient_credentials(
-    client: ClientIdentity, fields: Collection[tuple[bytes, bytes]]
-) -> bool:
+def _may_be_rebound(client: ClientIdentity, fields: Fields) -> bool:
+    """
+    Return whether a request may be from a page whose name an attacker has pointed here.
+
+    Verifying the server's certificate rules that out, but not if a load balancer has
+    added the TLS.
+    """
+    if client.channel == "tls":
+        return _is_plain_page(fields)
+    return client.channel != "in-process"
+
+
+def _is_plain_page(fields: Fields) -> bool:
+    """Return whether a browser seems to have sent a request for an ``http:`` page."""
+    # Some WebSocket libraries claim an http: origin even over TLS. A page cannot pose
+    # as one, because it cannot set the headers of a WebSocket.
+    is_browser = is_browser_agent if _is_websocket(fields) else is_from_browser
+    # Browsers send Sec-Fetch-Site only over HTTPS and to localhost.
+    return (
+        is_browser(fields)
+        and _SITE not in fields
+        and not fields.get(b"origin", b"").lower().startswith(b"https:")
+    )
+
+
+def _is_websocket(fields: Fields) -> bool:
+    return fields.get(b"upgrade", b"").lower() == b"websocket"
+
+
+def _host_name(host: bytes) -> bytes:
+    """Strip the port from a host, if there is one, like Go's ``net.SplitHostPort``."""
+    if host.startswith(b"["):
+        name, bracket, port = host[1:].partition(b"]")
+        return name if bracket and port.startswith(b":") else host
+    return host.partition(b":")[0] if host.count(b":") == 1 else host
+
+
+def _has_ambient_credentials(client: ClientIdentity, fields: Fields) -> bool:
     """
     Return whether a request has credentials that a browser may have added by itself.
 
     They count even if the member ignores them, because a host application or a reverse
     proxy may have admitted the request for them. Only a script can add a token.
     """
-    if client.names or client.login:
-        return True
-    for name, value in fields:
-        if name == b"cookie":
-            return True
-        if name == b"authorization":
-            scheme, _, parameters = value.partition(b" ")
-            if parameters and scheme.lower() != b"bearer":
-                return True
-    return False
+    scheme, _, parameters = fields.get(b"authorization", b"").partition(b" ")
+    has_password = parameters and scheme.lower() != b"bearer"
+    return bool(client.names or client.login or b"cookie" in fields or has_password)
 
 
 def make_private(response: AnyResponse) -> AnyResponse:

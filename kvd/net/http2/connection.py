@@ -23,7 +23,6 @@ from kvd.net.http.write_buffer import (
     PausableTransport,
     WriteBuffer,
     blocked_write_bytes,
-    is_secure,
     limit_kernel_send_queue,
     shrink_transport_buffers,
 )
@@ -145,7 +144,6 @@ class Http2Connection:
 
     def connectionMade(self) -> None:
         self._buffer = WriteBuffer(self._transport)
-        self._http.secure = is_secure(self._transport)
         shrink_transport_buffers(self._transport)
         limit_kernel_send_queue(self._transport)
         self._transport.registerProducer(self, True)

@@ -31,16 +31,11 @@ _CALL_BYTES: Final = 6 << 10
 
 
 class HttpRequests(StreamReceiver):
-    """
-    Handles the plain HTTP (non-gRPC) requests of one HTTP/2 connection.
-
-    :ivar secure: true if the connection uses TLS.
-    """
+    """Handles the plain HTTP (non-gRPC) requests of one HTTP/2 connection."""
 
     def __init__(self, server: HttpPort, client: ClientIdentity) -> None:
         self.server = server
         self.client = client
-        self.secure = False
 
     def on_open(self, stream: Http2Stream) -> None:
         """Create a separate request handler (stream receiver) for a new stream."""
@@ -143,7 +138,6 @@ class _HttpRequest(StreamReceiver):
             fields=_http1_fields(request_headers),
             body=self._take_body,
             client=self._owner.client,
-            trusted=self._owner.secure,
         )
 
     def _take_body(self, bytes_max: int) -> bytes | None:

@@ -90,9 +90,10 @@ class MemorySite(ClientPort):
         self,
         line: RequestLine,
         fields: HeaderBlock,
+        client: ClientIdentity,
         web_request: server.Request | None = None,
     ) -> tuple[str, Handler, int]:
-        path, handler, limit = super().route(line, fields, web_request)
+        path, handler, limit = super().route(line, fields, client, web_request)
         return path, partial(self._handle_with_faults, handler), limit
 
     def _handle_with_faults(

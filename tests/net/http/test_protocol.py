@@ -307,6 +307,19 @@ class TestOrigins:
         assert response["Access-Control-Allow-Origin"] == (origin if notified else None)
         assert (response["Access-Control-Allow-Methods"] is not None) == notified
 
+    @pytest.mark.parametrize("method", ["GET", "OPTIONS"])
+    @pytest.mark.parametrize(
+        ("origin", "allowed"),
+        [("http://b", ("http://b", "true")), ("http://c", ("*", None))],
+    )
+    def test_only_named_origins_may_use_credentials(
+        self, make_port, method, origin, allowed
+    ):
+        port = make_port(cors=("*", *self.ORIGINS))
+        response = port.request(method, "/v2/keys", headers=f"Origin: {origin}\r\n")
+        names = "Access-Control-Allow-Origin", "Access-Control-Allow-Credentials"
+        assert tuple(response[name] for name in names) == allowed
+
     def test_request_without_origin_gets_no_cors_headers(self, make_port):
         response = make_port(cors=self.ORIGINS).request("GET", "/v2/keys")
         assert response["Access-Control-Allow-Origin"] is None
@@ -411,7 +424,7 @@ def test_client_input_cannot_inject_response_headers(port, read):
             "X-Etcd-Index",
         }
     origin = "http://a\tb"
-    port.site.framing._origins = frozenset([origin.encode()])
+    port.site.framing = ResponseEncoder(cors=[origin], wall_time_ns=port.wall_time_ns)
     output, _ = port.fetch(
         f"GET /x HTTP/1.1\r\nHost: k\r\nOrigin: {origin}\rX: y\r\n\r\n"
     )

@@ -2,9 +2,20 @@
 
 import pytest
 
-from kvd.net.http.screening import OriginPolicy
+from kvd.config import Config
+from kvd.net.http.exchange import ClientIdentity
+from kvd.net.http.screening import Exposure, Screen, Verdict
 
 NAMED = "https://console.example"
+
+
+def is_foreign(origin, host, site="", cors=()):
+    fields = {b"origin": origin.encode()} if origin else {}
+    if site:
+        fields[b"sec-fetch-site"] = site.encode()
+    screen = Screen(Config(cors=cors))
+    verdict = screen.check(ClientIdentity(), host.encode(), fields, Exposure.NONE)
+    return verdict is Verdict.CROSS_ORIGIN
 
 
 @pytest.mark.parametrize(
@@ -32,8 +43,7 @@ NAMED = "https://console.example"
     ],
 )
 def test_origin_must_match_the_host_or_be_listed_in_cors(origin, host, foreign):
-    origins = OriginPolicy(("*", NAMED))
-    assert origins.is_cross_origin(origin.encode(), host.encode(), ()) is foreign
+    assert is_foreign(origin, host, cors=("*", NAMED)) is foreign
 
 
 @pytest.mark.parametrize(
@@ -44,11 +54,8 @@ def test_sec_fetch_site_header_takes_precedence_over_comparing_origin_and_host(
     output, foreign
 ):
     """The header can be trusted because scripts cannot set ``Sec-`` headers."""
-    fields = ((b"host", b"10.0.0.1:2379"), (b"sec-fetch-site", output.encode()))
-    origin = b"https://console.example"
-    assert OriginPolicy(()).is_cross_origin(origin, b"10.0.0.1:2379", fields) is foreign
+    assert is_foreign(NAMED, "10.0.0.1:2379", output) is foreign
 
 
 def test_http_page_is_cross_origin_to_same_host_over_https():
-    fields = ((b"sec-fetch-site", b"cross-site"),)
-    assert OriginPolicy(()).is_cross_origin(b"http://kvd", b"kvd", fields)
+    assert is_foreign("http://kvd", "kvd", "cross-site")

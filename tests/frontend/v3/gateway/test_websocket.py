@@ -189,9 +189,10 @@ def test_websocket_upgrade_without_a_dedicated_connection_returns_not_implemente
         ("http://other", "a library, not a page", 403),
     ],
 )
-def test_plain_http_page_cannot_open_a_websocket_over_tls(origin, agent, status):
+def test_plain_http_page_cannot_open_a_websocket_over_tls(
+    origin, agent, status, monkeypatch
+):
     port = GrpcPort(cors=())
-    route = port.site.route
-    port.site.route = lambda line, fields: route(line._replace(secure=True), fields)
+    monkeypatch.setattr("kvd.net.http.channel.is_secure", lambda _transport: True)
     headers = {"Origin": origin, "User-Agent": agent}
     assert Socket(port, "watch", headers).status == status
