@@ -243,7 +243,9 @@ class HttpTransport:
 
     def _request_headers(self, endpoint: str, request: ClientRequest) -> dict[str, str]:
         basic = self._basic_auth(endpoint)
-        headers = self._headers | credential_headers(basic, request.authorization)
+        headers = self._headers | credential_headers(
+            basic, request.authorization, has_password=self._auth is not None
+        )
         if request.content_type:
             headers["Content-Type"] = request.content_type
         if request.long_poll:

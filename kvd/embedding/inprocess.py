@@ -32,6 +32,25 @@ _NOT_SERVING = "the embedded member is not serving requests yet"
 _WRONG_ENDPOINT = "an in-process client can only reach the embedded member"
 
 
+def user_name(user: str | bytes | None) -> str | None:
+    """
+    Validate the ``user`` that a host names, which may be a cred avatar ID.
+
+    :raises TypeError: it is not a name, such as cred's ``ANONYMOUS``.
+    :raises ValueError: it is empty, or is not valid UTF-8.
+    """
+    if user is None:
+        return None
+    if not isinstance(user, str | bytes):
+        raise TypeError(f"user must be str, bytes or None, not {type(user).__name__}")
+    if not user:
+        raise ValueError("user must not be empty; pass None if nobody is logged in")
+    try:
+        return (user.encode() if isinstance(user, str) else user).decode()
+    except UnicodeError:
+        raise ValueError(f"user must be valid UTF-8, not {user!r}") from None
+
+
 @attrs.define(eq=False, repr=False)
 class InProcess:
     """
@@ -48,7 +67,9 @@ class InProcess:
     :param endpoints: the member's endpoints. Requests to any other endpoint fail.
     :param user: the user to act as, without a password, if authentication is enabled.
         None or an unknown name means a guest. The client's ``auth`` takes precedence.
-    :raises ValueError: an endpoint is invalid.
+        Bytes, such as a cred avatar ID, must be UTF-8.
+    :raises TypeError: ``user`` is not a name, such as cred's ``ANONYMOUS``.
+    :raises ValueError: an endpoint or ``user`` is invalid.
 
     .. versionadded:: 1.0
     """
@@ -56,7 +77,7 @@ class InProcess:
     _port: CallQueue
     _clock: IReactorTime = attrs.field(kw_only=True)
     _endpoints: Sequence[str] = attrs.field(default=(ENDPOINT,), kw_only=True)
-    _user: str | None = attrs.field(default=ROOT, kw_only=True)
+    _user: str | None = attrs.field(default=ROOT, converter=user_name, kw_only=True)
 
     def __attrs_post_init__(self) -> None:
         self._endpoints = tuple(map(normalize_endpoint, self._endpoints))

@@ -19,7 +19,7 @@ AnyClient = TypeVar("AnyClient", Client, V3Client)
 def local_client(
     service: KvdService,
     *,
-    user: str | None = ROOT,
+    user: str | bytes | None = ROOT,
     auth: tuple[str, str] | None = None,
     limits: Limits | None = None,
     observe: Callable[[str, ClientRequest], None] | None = None,
@@ -33,9 +33,11 @@ def local_client(
 
     :param user: the user to act as if authentication is enabled, or None for a guest.
         No password is needed, because this process already has access to the member's
-        data.
+        data. Bytes, such as a cred avatar ID, must be UTF-8.
     :param auth: a user name and password to use instead. The member verifies them as
         usual.
+    :raises TypeError: ``user`` is not a name, such as cred's ``ANONYMOUS``.
+    :raises ValueError: ``user`` is empty, or is not valid UTF-8.
 
     .. versionadded:: 1.0
     """
@@ -47,7 +49,7 @@ def local_client(
 def v3_client(
     service: KvdService,
     *,
-    user: str | None = ROOT,
+    user: str | bytes | None = ROOT,
     **options: Any,  # noqa: ANN401 -- passed to the client
 ) -> V3Client:
     """
@@ -63,7 +65,7 @@ def v3_client(
 def _make_client(
     client_class: Callable[..., AnyClient],
     service: KvdService,
-    user: str | None,
+    user: str | bytes | None,
     **options: Any,  # noqa: ANN401 -- passed to the client
 ) -> AnyClient:
     # Use the member's advertised URLs as endpoints. ``client.sync()`` discovers those

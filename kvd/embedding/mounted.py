@@ -14,11 +14,11 @@ from twisted.web.server import NOT_DONE_YET
 from zope.interface import implementer
 
 from kvd.base.twisted_compat import transport_of_request
+from kvd.embedding.inprocess import user_name
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import Call, CallRequest, split_header_lines
 from kvd.net.http.common_responses import plain_error
 from kvd.net.http.exchange import ClientIdentity, Response
-from kvd.net.http.headers import CREDENTIAL_FIELDS
 from kvd.net.http.response_framing import LENGTH_MAX, REASONS
 from kvd.net.tls.port import has_peer_certificate, peer_names
 from kvd.server.service import KvdService
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
 # read the body. They also differ between requests, which would defeat the member's
 # cache of parsed headers.
 _FRAMING: Final = frozenset((b"content-length", b"transfer-encoding"))
-_FRAMING_AND_CREDENTIALS: Final = _FRAMING.union(CREDENTIAL_FIELDS)
 _CONNECTION: Final = b"connection"
 # The site, Klein and the member each keep parsed forms of the target and the headers.
 _HEAD_COPIES: Final = 4
@@ -53,6 +52,7 @@ def resource(
     Responses are the same as on the client port, except for connection-level headers.
     A site cannot serve gRPC or WebSockets.
     Requests wait until the member is serving, and get status 503 after it has stopped.
+    To restart the member, mount a new resource for the new service.
 
     ``twisted.web`` buffers request bodies of any size, using a temporary file above 100
     kB. The member rejects a body that exceeds its own limit without reading it.
@@ -73,19 +73,9 @@ def resource(
     .. versionchanged:: 27.1
        Added ``user``.
     """
-    name = None if user is None else _user_name(user)
-    return MemberResource(service.calls, user=name, client_cert_auth=client_cert_auth)
-
-
-def _user_name(user: object) -> str:
-    if not isinstance(user, str | bytes):
-        raise TypeError(f"user must be str, bytes or None, not {type(user).__name__}")
-    if not user:
-        raise ValueError("user must not be empty; pass None if nobody is logged in")
-    try:
-        return (user.encode() if isinstance(user, str) else user).decode()
-    except UnicodeError:
-        raise ValueError(f"user must be valid UTF-8, not {user!r}") from None
+    return MemberResource(
+        service.calls, user=user_name(user), client_cert_auth=client_cert_auth
+    )
 
 
 class MemberResource(Resource):
@@ -232,11 +222,10 @@ def _convert_web_request(request: Request, client: ClientIdentity) -> CallReques
         content.seek(0)
         return None if size > bytes_max else content.read()
 
-    hidden = _FRAMING_AND_CREDENTIALS if client.login == "host" else _FRAMING
     fields = [
         (name, value)
         for name, values in request.requestHeaders.getAllRawHeaders()
-        if name.lower() not in hidden
+        if name.lower() not in _FRAMING
         for value in values
     ]
     if request.clientproto == b"HTTP/2" and request.getHeader(b"host") is None:

@@ -198,9 +198,7 @@ class ClientPort(HttpPort):
         """
         if not self.is_auth_enabled:
             return True
-        found = self.roots.authenticate_root(
-            request.headers.authorization, request.client
-        )
+        found = self.roots.authenticate_root(request.credential, request.client.address)
         root = await found if isinstance(found, Deferred) else found
         if root is not None:
             self.authorization.attribute_to_user(request, root)

@@ -157,14 +157,24 @@ def is_basic_challenge(status: int, headers: Mapping[str, str]) -> bool:
     return status == 401 and _BASIC_CHALLENGE.search(challenges) is not None
 
 
-def credential_headers(basic: tuple[str, str] | None, token: str) -> dict[str, str]:
-    """Return the headers for a user name and password, a v3 token, both or neither."""
+def credential_headers(
+    basic: tuple[str, str] | None, token: str, *, has_password: bool = False
+) -> dict[str, str]:
+    """
+    Return the headers for a user name and password, a v3 token, both or neither.
+
+    :param has_password: the client has a password. If it sends neither, because
+        authentication was disabled when it tried to log in, it says so. A member then
+        asks it to log in, instead of using its certificate. etcd ignores the header.
+    """
     headers = {}
     if basic is not None:
         encoded = b64encode(":".join(basic).encode("utf-8", "surrogateescape"))
         headers["Authorization"] = f"Basic {encoded.decode('ascii')}"
     if token:
         headers["Grpc-Metadata-Token" if basic else "Authorization"] = token
+    elif has_password and basic is None:
+        headers["Grpc-Metadata-Has-Password"] = "true"
     return headers
 
 

@@ -139,6 +139,9 @@ def test_only_a_named_origin_can_use_the_login(logged_in, login, foreign, named)
     assert client.get(key) is not None
     if login == "certificate":
         assert reads == ["cache", "v2", "v3", "socket"]
+    if login == "session":
+        read = 'async (url) => (await fetch(url, { credentials: "include" })).text()'
+        assert "private" in page.evaluate(read, f"{url}/v2/keys/a")
 
 
 @pytest.mark.parametrize("login", ["certificate", "avatar", "session", "basic"])

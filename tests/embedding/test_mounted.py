@@ -6,6 +6,7 @@ import base64
 import re
 import runpy
 import sys
+from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
@@ -19,6 +20,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
 from kvd.embedding import resource
+from kvd.embedding.inprocess import ENDPOINT
 from kvd.embedding.mounted import MemberResource
 from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.net.http.call_queue import CallQueue
@@ -419,9 +421,18 @@ def test_certificate_names_its_user_over_http2(monkeypatch):
         ("\udcff", ValueError),
     ],
 )
-def test_resource_rejects_an_invalid_user(user, error):
+def test_resource_and_in_process_client_reject_an_invalid_user(user, error):
     with pytest.raises(error, match="user must"):
-        resource(None, user=user)
+        resource(SimpleNamespace(calls=None), user=user)
+    with pytest.raises(error, match="user must"):
+        MountedMember().client(user=user)
+
+
+def test_in_process_client_accepts_an_avatar_id_as_its_user():
+    outer = MountedMember()
+    outer.users()
+    response = outer.http(user=b"root").request("GET", f"{ENDPOINT}/v2/auth/users")
+    assert outer.settle(response).code == 200
 
 
 def test_request_body_above_the_size_limit_is_not_read():

@@ -19,6 +19,7 @@ from kvd.client.failover import Failover
 from kvd.client.http_transport import JSON, ClientRequest, RawResponse
 from kvd.client.ownership import Waiters
 from kvd.client.v3.errors import (
+    PermissionDenied,
     is_token_error,
     is_token_error_on_stream_start,
     parse_error_response,
@@ -203,7 +204,9 @@ class GatewayClient:
         try:
             return await send(attrs.evolve(request, authorization=token))
         except RequestRejected as problem:
-            if not may_renew(problem):
+            # Without a token, any denial may mean that authentication is now enabled.
+            is_denied = not token and isinstance(problem, PermissionDenied)
+            if not (is_denied or may_renew(problem)):
                 raise
         token = await self._tokens.get(request.response_seconds, rejected=token)
         return await send(attrs.evolve(request, authorization=token))

@@ -153,7 +153,8 @@ class Audit:
             fields += f',"status":"{status or "CANCELLED"}"'
         if status == 401:
             result = "refused"
-            claimed = read_credentials(request.headers.authorization)
+            secret = request.credential
+            claimed = read_credentials(secret) if isinstance(secret, bytes) else None
             # Log the user name that the client gave but failed to authenticate as.
             if claimed is not None and not request.user:
                 fields += f',"name":{json_string(claimed.user)}'

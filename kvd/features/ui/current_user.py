@@ -87,18 +87,17 @@ async def authenticate_viewer(port: ClientPort, request: Request) -> Viewer:
 
     :raises QueryError: the password is wrong.
     """
-    member, value = port.member, request.headers.authorization
+    member, credential = port.member, request.credential
     v2_user, v3_name = V2Identity(), ""
     if member.auth.enabled:
         v2_pending = port.authorization.authenticate(request)
         found = await v2_pending if isinstance(v2_pending, Deferred) else v2_pending
         v2_user = found or v2_user
-    if member.v3.accounts.enabled and not value:
-        names = request.client.names
-        v3_name = next((name for name in names if name in member.v3.accounts.users), "")
-    elif member.v3.accounts.enabled:
+    if member.v3.accounts.enabled and isinstance(credential, str):
+        v3_name = credential
+    elif member.v3.accounts.enabled and isinstance(credential, bytes):
         v3_pending = port.v3_authentication.authenticate(
-            value, request.client.address, lambda _: None
+            credential, request.client.address, lambda _: None
         )
         principal = await v3_pending if isinstance(v3_pending, Deferred) else v3_pending
         v3_name = "" if principal is None else principal.user
@@ -106,7 +105,7 @@ async def authenticate_viewer(port: ClientPort, request: Request) -> Viewer:
     v3_user = accounts.users.get(v3_name)
     permissions = None if v3_user is None else accounts.effective_permissions(v3_user)
     viewer = Viewer(member, v2_user, permissions)
-    if value and not viewer.user and port.is_auth_enabled:
+    if isinstance(credential, bytes) and not viewer.user and port.is_auth_enabled:
         raise QueryError(401, "sign-in", "Incorrect user name or password.")
     return viewer
 
@@ -126,9 +125,8 @@ def describe_current_user(
     patterns = viewer.v2_patterns() if config.enable_v2 else []
     ranges = viewer.v3_ranges() if config.enable_grpc_gateway else []
     roots = ["v2"] * config.enable_v2 + ["v3"] * (bool(ranges) or not config.enable_v2)
-    method = (
-        "password" if headers.authorization else request.client.login or "certificate"
-    )
+    has_password = isinstance(request.credential, bytes)
+    method = "password" if has_password else request.client.login or "certificate"
     return {
         "member": config.name,
         "member_id": f"{member.node.member_id:x}",
@@ -144,7 +142,7 @@ def describe_current_user(
         # while it has no authentication of its own.
         "v2_login": bool(viewer.v2.user) if member.auth.enabled else viewer.is_root,
         "v3_login": bool(viewer.v3) if has_v3_auth else viewer.is_root,
-        "v3_needs_token": has_v3_auth and method == "password",
+        "v3_needs_token": has_v3_auth and has_password,
         "read": {
             "v2": patterns,
             "v3": [

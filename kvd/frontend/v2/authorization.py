@@ -69,24 +69,23 @@ class Authorization:
 
     def authenticate(self, request: Request) -> AuthenticationResult:
         """
-        Identify a request's user by password, else by client certificate, else as a
-        guest.
+        Identify the user of a request's credential. An unknown name is a guest.
 
         Return None for wrong credentials, and for a guest while only v3 authentication
         is enabled.
 
         :raises Unavailable: via the Deferred, if too many password checks are queued.
         """
-        value = request.headers.authorization
+        credential = request.credential
         if not self._auth.enabled:
-            return self._roots.authenticate_root(value, request.client)
-        if value:
-            return self._authenticate_password(value, request.client)
-        for name in request.client.names:
-            known = bool(self._auth.password_hash(name))
+            return self._roots.authenticate_root(credential, request.client.address)
+        if isinstance(credential, bytes):
+            return self._authenticate_password(credential, request.client)
+        if credential:
+            known = bool(self._auth.password_hash(credential))
             self._count_store_read(known)
             if known:
-                return V2Identity(name, self._auth.index)
+                return V2Identity(credential, self._auth.index)
         return _GUEST
 
     def _authenticate_password(
@@ -175,10 +174,7 @@ class Authorization:
         CPU and memory limits.
         """
         request.user = principal.user
-        if principal.user:
-            self._member.admission.attribute_to_user(
-                request.client.flow, principal.user
-            )
+        self._member.admission.attribute_to_user(request.client.flow, principal.user)
 
     def _count_store_read(self, found: bool) -> None:
         self._stats.count_get(ok=found)

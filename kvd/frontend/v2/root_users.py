@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.v2.authentication import Authentication
-from kvd.net.http.exchange import ClientIdentity
+from kvd.net.http.exchange import Credential
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.accounts import ROOT
 from kvd.store.v2.commands import V2Identity
@@ -56,21 +56,20 @@ class RootUsers:
         return password_hash_in_v3(self._v3, name)
 
     def authenticate_root(
-        self, value: bytes, client: ClientIdentity
+        self, credential: Credential, address: str
     ) -> V2Identity | Deferred[V2Identity | None] | None:
         """
         Return the root user that made a request, or None if it was not made by one.
 
-        :param value: the ``Authorization`` header. If it is empty, the client
-            certificate is used.
         :raises Unavailable: via the Deferred, if too many password checks are queued.
         """
-        if value:
+        if isinstance(credential, bytes):
             return self._authentication.authenticate(
-                value, client.address, lambda _: None
+                credential, address, lambda _: None
             )
-        names = [name for name in client.names if self._is_root(name)]
-        return V2Identity(names[0]) if names else None
+        return (
+            V2Identity(credential) if credential and self._is_root(credential) else None
+        )
 
     def _is_root(self, name: str) -> bool:
         users = self._v3.accounts.users

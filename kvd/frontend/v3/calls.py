@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias, cast
 from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
-from kvd.net.http.exchange import NO_CLIENT, ClientIdentity
+from kvd.net.http.exchange import NO_CLIENT, ClientIdentity, Credential
 from kvd.replica.node.interfaces import ApplyObserver
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
@@ -35,6 +35,9 @@ def is_alarm_list_request(request: Message) -> bool:
     """
     return isinstance(request, AlarmRequest) and request.action == AlarmRequest.GET
 
+
+HAS_PASSWORD: Final = "has-password"  # noqa: S105 -- a name, not a password
+"""The metadata of a client that has a password, but no token yet. A kvd extension."""
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
 """Bytes by which a gRPC message may exceed ``max-request-bytes``."""
@@ -121,6 +124,13 @@ class Caller:
         self.metadata: Mapping[str, bytes] = metadata or {}
         self.principal: V3Identity | None = None
         self.audit_record: AuditRecord | None = None
+
+    @property
+    def credential(self) -> Credential:
+        """What identifies the call's user."""
+        metadata = self.metadata
+        token = metadata.get("token") or metadata.get("authorization", b"")
+        return self.client.choose_credential(token, HAS_PASSWORD in metadata)
 
     def audit_observer(self) -> ApplyObserver | None:
         """Return the observer that records this call's proposal in the audit log."""

@@ -123,7 +123,7 @@ class AdmissionControl:
             certificate then has low priority until it authenticates.
         """
         root = self.scheduler.root
-        if names:
+        if any(names):
             return Flow(
                 self._get_or_create_principal(f"user {names[0]}", root), address
             )
@@ -139,7 +139,7 @@ class AdmissionControl:
 
     def attribute_to_user(self, flow: Flow | None, user: str) -> None:
         """Attribute a connection's resource use to the user who authenticated on it."""
-        if flow is not None and flow.user != user:
+        if flow is not None and user and flow.user != user:
             flow.user = user
             flow.move_to_principal(
                 self._get_or_create_principal(f"user {user}", self.scheduler.root)

@@ -17,6 +17,13 @@ SWITCHING_PROTOCOLS: Final = 101
 
 Login: TypeAlias = Literal["", "certificate", "host"]
 Channel: TypeAlias = Literal["plain", "tls", "in-process"]
+Credential: TypeAlias = bytes | str | None
+"""
+What identifies the user of a request. Each API looks it up in its own accounts.
+
+``bytes`` is an unverified password or token, as in an ``Authorization`` header.
+``str`` is a user name that needs no verification. None means a guest.
+"""
 
 
 class ClientIdentity:
@@ -25,7 +32,7 @@ class ClientIdentity:
 
     :ivar address: the client's IP address, or "" if it has none.
     :ivar names: the user that the host application or a verified certificate has named,
-        if any. On every API, a request without a password or token is from that user.
+        if any. The name is empty if the certificate has no common name.
     :ivar authenticated: the credentials last accepted on this connection, and their
         user.
     :ivar flow: tracks its connection's CPU time and memory; None without a
@@ -48,6 +55,20 @@ class ClientIdentity:
         self.flow = flow
         self.login = login
         self.authenticated: object = None
+
+    def choose_credential(
+        self, secret: bytes, has_password: bool = False
+    ) -> Credential:
+        """
+        Return the host's user, else the password or token, else the certificate's user.
+
+        :param secret: the password or token in a request, or ``b""``.
+        :param has_password: the client has declared a password, so it does not want to
+            act as its certificate's user even while it has no token.
+        """
+        if self.login != "host" and (secret or has_password):
+            return secret or None
+        return self.names[0] if self.names else None
 
 
 NO_CLIENT = ClientIdentity()
@@ -94,6 +115,11 @@ class Request:
         self.form: dict[bytes, bytes] | None = None
         self.is_open_ended = False
         self.on_applied: Callable[[Request, object], None] | None = None
+
+    @property
+    def credential(self) -> Credential:
+        """What identifies the request's user outside the v3 API."""
+        return self.client.choose_credential(self.headers.authorization)
 
     def audit_observer(self) -> Callable[[object], None] | None:
         """

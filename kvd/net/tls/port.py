@@ -438,7 +438,7 @@ def has_peer_certificate(transport: object) -> bool:
 
 
 def peer_names(transport: object) -> tuple[str, ...]:
-    """Return the common name in the peer's certificate, if it presented one."""
+    """Return the common name, possibly empty, if the peer presented a certificate."""
     handle = _tls_connection(transport)
     if handle is None:
         return ()
@@ -446,5 +446,4 @@ def peer_names(transport: object) -> tuple[str, ...]:
         presented = handle.get_peer_certificate(as_cryptography=True)
     except PARSE_ERRORS:
         return ()
-    name = read_common_name(presented) if presented is not None else ""
-    return (name,) if name else ()
+    return () if presented is None else (read_common_name(presented),)

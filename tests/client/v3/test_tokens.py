@@ -80,6 +80,18 @@ def test_client_with_credentials_works_while_auth_is_disabled(gateway):
     assert result(pending) is None
 
 
+def test_client_without_a_token_declares_its_password_and_logs_in_if_denied(gateway):
+    """Otherwise it would act as its certificate's user once auth is enabled."""
+    pending = gateway.client(auth=USER).get("/a")
+    gateway.refuse(*NO_USERS)
+    assert gateway.last.headers["Grpc-Metadata-Has-Password"] == "true"
+    gateway.refuse(403, 7, "etcdserver: permission denied")
+    gateway.respond(token="t.1")
+    assert "Grpc-Metadata-Has-Password" not in gateway.last.headers
+    gateway.respond()
+    assert result(pending) is None
+
+
 def test_a_wrong_password_is_an_error_and_the_next_request_tries_again(gateway):
     client = gateway.client(auth=USER)
     for _ in range(2):

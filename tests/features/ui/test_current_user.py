@@ -100,7 +100,7 @@ def test_current_user_endpoint_explains_why_v3_keys_are_hidden(users):
 
 
 def test_client_certificate_authenticates_the_viewer(guarded):
-    guarded.site._certificate_names_of = lambda _transport: ("nobody", "ann")
+    guarded.site._certificate_names_of = lambda _transport: ("ann",)
     reported = guarded.api("me")
     assert (reported["user"], reported["auth_method"]) == ("ann", "certificate")
 

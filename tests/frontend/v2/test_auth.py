@@ -417,7 +417,7 @@ def test_certificate_identifies_the_user_without_authorization_header(port):
         return int(client.output.split()[1])
 
     assert status(()) == 401
-    assert status(("nobody", "ann")) == 404
+    assert status(("ann",)) == 404
     assert status(("nobody",)) == 401  # a guest
     assert status(("ann",), basic_auth_header("ann", "wrong") + "\r\n") == 401
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvd.frontend.admin.versions import SERVER_VERSION
+from kvd.net.http.response_framing import ResponseEncoder
 
 CORS = (
     "Access-Control-Allow-Headers: accept, content-type, authorization\r\n"

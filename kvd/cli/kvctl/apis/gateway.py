@@ -73,6 +73,7 @@ class BlockingGatewayClient:
         self.cluster = cluster
         self.auth = auth
         self.token = ""
+        self._has_logged_in = False  # There is no token if authentication is disabled.
         self._deadline = deadline
 
     def call(
@@ -124,14 +125,18 @@ class BlockingGatewayClient:
         send = partial(
             self._post, method, message, long_poll=not reads, streamed=streamed
         )
-        if log_in_first and (streamed or not self.token):
+        if log_in_first and (streamed or not self._has_logged_in):
             self.authenticate()
         try:
             return send()
         except ErrorResponse as rejection:
             # If the auth token was rejected, log in again and retry. Members forget
             # their tokens on restart, and a rejected call was not executed.
-            if not self.auth or rejection.kind is not ErrorKind.INVALID_TOKEN:
+            # Without a token, any denial may mean that authentication is now enabled.
+            is_denied = not self.token and rejection.kind is ErrorKind.PERMISSION_DENIED
+            if not (
+                self.auth and (is_denied or rejection.kind is ErrorKind.INVALID_TOKEN)
+            ):
                 raise
         self.authenticate()
         return send()
@@ -190,7 +195,7 @@ class BlockingGatewayClient:
         except ErrorResponse as rejection:
             if rejection.kind is not ErrorKind.AUTH_DISABLED:
                 raise LoginFailed(str(rejection), rejection.status) from None
-            self.auth = None
+        self._has_logged_in = True
 
 
 def is_auth_error(error: ClusterError) -> bool:

@@ -303,7 +303,11 @@ class BlockingTransport:
         is_v3 = request.target.startswith("/v3/")
         if is_v3 and self.auth is None and self._settings.files.certificate:
             return {"Connection": CLIENT_CERTIFICATE_OPTION}
-        return credential_headers(None if is_v3 else self.auth, request.token)
+        return credential_headers(
+            None if is_v3 else self.auth,
+            request.token,
+            has_password=self.auth is not None,
+        )
 
     def send(
         self, endpoint: Endpoint, request: ClientRequest, deadline: float | None

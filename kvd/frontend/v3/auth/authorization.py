@@ -194,21 +194,18 @@ class Authorization:
         return self._store.check_permission(now, request)
 
     def _find_principal(self, caller: Caller) -> V3Identity | Rejection:
-        """Identify the caller by its token, or else by its client certificate."""
+        """Identify the user of a caller's credential."""
         if caller.principal is not None:
             return caller.principal
-        metadata = caller.metadata
-        token = metadata.get("token") or metadata.get("authorization")
-        if token:
-            text = token.decode("latin-1")
-            scheme, _, rest = text.partition(" ")
-            if scheme.lower() == "bearer":
-                text = rest
-            return self._tokens.verify(text) or rpc_errors.INVALID_AUTH_TOKEN
-        name = next(iter(caller.client.names), None)
-        if name is None:
+        credential = caller.credential
+        if credential is None:
             return rpc_errors.USER_EMPTY
-        return V3Identity(name, _NEVER_STALE_REVISION)
+        if isinstance(credential, str):
+            return V3Identity(credential, _NEVER_STALE_REVISION)
+        text = credential.decode("latin-1")
+        scheme, _, rest = text.partition(" ")
+        token = rest if scheme.lower() == "bearer" else text
+        return self._tokens.verify(token) or rpc_errors.INVALID_AUTH_TOKEN
 
     def user_of_token(self, token: bytes) -> str:
         """Return the user of a valid token, or else an empty string."""

@@ -30,7 +30,7 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
-from kvd.net.http.exchange import ClientIdentity
+from kvd.net.http.exchange import Credential
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 from kvd.store.protobuf.messages import (
     AuthenticateRequest,
@@ -48,9 +48,9 @@ V2_ROOT_REQUIRED: Final = Rejection(
 )
 
 AuthenticateRoot: TypeAlias = Callable[
-    [bytes, ClientIdentity], "Deferred[V2Identity | None] | V2Identity | None"
+    [Credential, str], "Deferred[V2Identity | None] | V2Identity | None"
 ]
-"""Authenticates a v2 root user by Basic credentials or certificate, or returns None."""
+"""Authenticates a v2 root user by a credential from an address, or returns None."""
 
 
 class V2AuthGuard:
@@ -100,8 +100,6 @@ class V2AuthGuard:
 
         :raises RequestRejected: via the Deferred, if the caller is not a v2 root user.
         """
-        metadata = caller.metadata
-        credentials = metadata.get("token") or metadata.get("authorization", b"")
 
         def on_authenticated(root: V2Identity | None) -> Encoded | Deferred[Encoded]:
             if root is None:
@@ -110,7 +108,7 @@ class V2AuthGuard:
                 caller.audit_record.user = root.user
             return as_value_or_deferred(handler(caller, request))
 
-        return self._authenticate_v2_root(credentials, caller).addCallback(
+        return self._authenticate_v2_root(caller.credential, caller).addCallback(
             on_authenticated
         )
 
@@ -137,7 +135,7 @@ class V2AuthGuard:
         )
 
     def _authenticate_v2_root(
-        self, credentials: bytes, caller: Caller
+        self, credential: Credential, caller: Caller
     ) -> Deferred[V2Identity | None]:
-        found = self._authenticate_root(credentials, caller.client)
+        found = self._authenticate_root(credential, caller.client.address)
         return found if isinstance(found, Deferred) else succeed(found)

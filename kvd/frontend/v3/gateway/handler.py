@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.frontend.heartbeats import Heartbeats, wants_heartbeats
 from kvd.frontend.v3.calls import (
+    HAS_PASSWORD,
     READ_ONLY_TRAITS,
     Caller,
     parse_grpc_timeout,
@@ -185,6 +186,10 @@ def _read_metadata(request: Request) -> dict[str, bytes]:
         token = _subprotocol_token(request) or token
     if token:
         metadata["authorization"] = token
+    elif request.client.names == ("",):
+        # etcd's gateway forces a certificate without a name on clients that have a
+        # password. They log in when they are told that the user name is empty.
+        metadata[HAS_PASSWORD] = b"true"
     return metadata
 
 

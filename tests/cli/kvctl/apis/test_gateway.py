@@ -59,6 +59,16 @@ def test_credentials_are_ignored_when_auth_is_disabled():
     assert len(logins(transport)) == 1
 
 
+@pytest.mark.parametrize("denial", ["user name is empty", "permission denied"])
+def test_password_is_kept_for_when_auth_is_enabled_later(denial):
+    off = (400, {"message": "etcdserver: authentication is not enabled", "code": 9})
+    denied = (400, {"message": f"etcdserver: {denial}", "code": 3})
+    v3, transport = make_gateway(off, {}, denied, {"token": "one"}, {})
+    for _ in range(2):
+        v3.call("kv/range", {})
+    assert (transport.tokens[-1], v3.auth) == ("one", ("ann", "sesame"))
+
+
 def test_reads_but_not_writes_are_retried_after_a_lost_response():
     lost = EndpointFailed("http://m1", "cut off")
     v3, transport = make_gateway(lost, auth=None)

@@ -131,3 +131,17 @@ def test_request_that_times_out_resets_its_connection():
             peer.settimeout(WAIT_TIMEOUT_SECONDS)
             while peer.recv(1000):
                 pass
+
+
+@pytest.mark.parametrize("auth", [None, ("ann", "secret")])
+def test_v3_request_without_a_token_declares_a_password(auth):
+    transport = make_transport()
+    transport.auth = auth
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        ThreadPoolExecutor() as pool,
+    ):
+        endpoint = parse_endpoint(f"http://127.0.0.1:{listener.getsockname()[1]}")
+        pool.submit(transport.send, endpoint, ClientRequest("POST", "/v3/kv/put"), None)
+        with listener.accept()[0] as peer:
+            assert (b"Has-Password: true" in peer.recv(1000)) is (auth is not None)
