@@ -535,6 +535,7 @@ class Components:
                 load=self.storage.load,
                 stuck_seconds=self.settings.request_timeout_seconds,
                 pauses=self.process.gc_pauses,
+                command_line=self.process.command_line,
             ),
             admission=self.admission,
             clock=self.environment.reactor,

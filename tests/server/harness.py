@@ -122,6 +122,7 @@ class Worker:
 class Process:
     """A process that records the service's calls."""
 
+    command_line = ()
     gc_pauses = (Histogram((1.0,)),)
     iteration_times = None
 

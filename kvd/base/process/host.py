@@ -103,6 +103,10 @@ class Process(Protocol):
         """
 
     @property
+    def command_line(self) -> Sequence[str]:
+        """The process's arguments, or none if they belong to another application."""
+
+    @property
     def gc_pauses(self) -> Sequence[Histogram]:
         """
         Histograms of garbage collector pauses by generation, if they are measured.
@@ -128,6 +132,7 @@ class Embedded:
         log level. If omitted, such requests are rejected.
     """
 
+    command_line = ()
     gc_pauses = ()
     iteration_times = None
 
@@ -351,6 +356,10 @@ class Standalone:
     def set_log_level(self, level: str) -> bool:
         self._logs.set_level(level)
         return True
+
+    @property
+    def command_line(self) -> Sequence[str]:
+        return tuple(sys.argv)
 
     @property
     def gc_pauses(self) -> Sequence[Histogram]:

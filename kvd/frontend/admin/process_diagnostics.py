@@ -33,7 +33,7 @@ class ProcessDiagnostics:
     load: WorkerLoad
     stuck_seconds: float
     pauses: Sequence[Histogram] = ()
-    command_line: Sequence[str] = attrs.field(factory=lambda: tuple(sys.argv))
+    command_line: Sequence[str] = ()
 
     def describe_stuck_disk(self) -> str:
         """

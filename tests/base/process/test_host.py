@@ -332,3 +332,8 @@ def test_each_young_generation_collection_scans_only_part_of_a_large_heap():
     kept = [[number] for number in range(300_000)]
     assert len(kept) > max(looked_at) * 3
     assert len(looked_at) > 5
+
+
+def test_embedded_member_does_not_publish_the_command_line_of_its_host():
+    """The member cannot know which of another program's flags are secret."""
+    assert Embedded().command_line == ()

@@ -2,7 +2,6 @@
 
 import gc
 import resource
-import sys
 
 from kvd.base.histogram import Histogram
 from kvd.base.process.allocator import resident_bytes
@@ -57,7 +56,6 @@ def test_resident_memory_falls_back_to_peak_usage_without_procfs(monkeypatch):
     assert resident_bytes() > 1 << 20
 
 
-def test_diagnostics_report_the_command_line_and_descriptor_limit():
-    assert tuple(host().command_line) == tuple(sys.argv)
+def test_diagnostics_report_the_descriptor_limit():
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     assert host().file_descriptor_limit() == soft
