@@ -8,7 +8,9 @@ from __future__ import annotations
 from os import SEEK_END
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
+from twisted.internet.error import ConnectionDone
 from twisted.internet.interfaces import IPushProducer
+from twisted.python.failure import Failure
 from twisted.web.resource import IResource, Resource
 from twisted.web.server import NOT_DONE_YET
 from zope.interface import implementer
@@ -107,9 +109,7 @@ class MemberResource(Resource):
         client.channel = "tls" if request.isSecure() else "plain"
         writer = WebRequestResponseWriter(request)
         writer.call = call = Call(_convert_web_request(request, client), writer)
-        # Cancel the member's handling of the request once the request is over: either
-        # the client has disconnected, or a handler has finished the request directly.
-        request.notifyFinish().addBoth(lambda _: call.cancel())
+        request.notifyFinish().addBoth(writer.on_request_ended)
         self._port.submit(call)
         return NOT_DONE_YET
 
@@ -133,11 +133,27 @@ class WebRequestResponseWriter:
 
     def __init__(self, request: Request) -> None:
         self._request = request
+        self._is_closed = False
+
+    def on_request_ended(self, reason: Failure | None) -> None:
+        """
+        Cancel the call, because the client has left or a route has responded itself.
+
+        As on the member's own port, a write survives an ordinary HTTP/1 close.
+        """
+        self._is_closed = True
+        request, call = self._request, self.call
+        is_write = request.method != b"GET" and call.is_awaiting_response
+        is_clean = reason is not None and isinstance(reason.value, ConnectionDone)
+        if not (is_write and is_clean and request.clientproto != b"HTTP/2"):
+            call.cancel()
 
     # -- ResponseSink ------------------------------------------------------------------
 
     def write_response(self, response: Response, cors: bytes) -> None:
         """Write a complete response, and finish the request."""
+        if self._is_closed:
+            return
         framing = b""
         if response.framed and len(response.body) <= LENGTH_MAX:
             framing = b"Content-Length: %d\r\n" % len(response.body)
@@ -149,6 +165,9 @@ class WebRequestResponseWriter:
 
     def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:
         """Write the status and headers of a streamed response."""
+        if self._is_closed:
+            self.call.cancel()
+            return
         self._set_headers(status, cors + headers)
         self._request.registerProducer(self, True)
         self._request.write(b"")

@@ -13,7 +13,7 @@ import pytest
 from h2.connection import H2Connection
 from h2.events import ResponseReceived
 from klein import Klein
-from twisted.internet.error import ConnectionDone
+from twisted.internet.error import ConnectionDone, ConnectionLost
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.web.resource import Resource
@@ -293,7 +293,10 @@ def test_client_disconnect_removes_its_watcher(stream):
     assert transport.value() == output
 
 
-def test_client_disconnect_stops_waiting_for_its_write():
+@pytest.mark.parametrize(
+    ("reason", "is_withdrawn"), [(ConnectionLost, True), (ConnectionDone, False)]
+)
+def test_write_is_withdrawn_after_a_reset_but_not_after_a_close(reason, is_withdrawn):
     outer = MountedMember()
     channel, _ = outer.connect()
     channel.dataReceived(
@@ -301,9 +304,11 @@ def test_client_disconnect_stops_waiting_for_its_write():
         "value=1".encode()
     )
     assert len(outer.member.proposals) == 1
-    channel.connectionLost(Failure(ConnectionDone()))
-    assert outer.member.cancelled == 1
+    channel.connectionLost(Failure(reason()))
+    assert outer.member.cancelled == is_withdrawn
     outer.port.settle()
+    assert not outer.site.calls
+    assert outer.site.admission.ledger.used_bytes == 0
 
 
 def test_queued_request_is_dropped_when_its_client_disconnects():

@@ -166,6 +166,11 @@ class Call:
             return self._stream.is_idle
         return self._parsed_request is not None and self._parsed_request.is_open_ended
 
+    @property
+    def is_awaiting_response(self) -> bool:
+        """Whether the handler is working on a response that will come by itself."""
+        return self._pending_response is not None and not self.is_idle
+
     def pause(self) -> None:
         """
         Pause the streamed body, because the client of an embedding site is not reading.

@@ -94,6 +94,13 @@ class _RequestContext:
         self.response: Deferred[AnyResponse] = Deferred(lambda _: self.running.cancel())
 
 
+class _UncancelableResult(Deferred[IResource]):
+    """A route's result for Klein, which would cancel a write after any disconnect."""
+
+    def cancel(self) -> None:
+        """Do nothing. The port decides whether to cancel the route."""
+
+
 class ResponseResource(Resource):
     """
     A resource that hands a route's response or failure to kvd's HTTP server, instead of
@@ -220,7 +227,11 @@ def _wrap_route(route: _Route, body_bytes_max: _BodyLimit) -> _KleinRoute:
             lambda: as_value_or_deferred(cast(Any, route(self, request, **decoded)))
         )
         pending.running = running
-        return running.addCallback(ResponseResource)
+        result = _UncancelableResult()
+        running.addCallback(ResponseResource).addCallbacks(
+            result.callback, result.errback
+        )
+        return result
 
     setattr(wrapped_route, _BODY_LIMIT, body_bytes_max)
     return wrapped_route
