@@ -45,7 +45,7 @@ def draw(results: Results, file: Path) -> None:
             frameon=False,
         )
         bottom.suptitle(
-            "Pause in writes when one of three members fails (lower is better)",
+            "Time until three members accept writes again (lower is better)",
             weight="bold",
         )
         _draw_failover(bottom.subplots(), results)
@@ -77,15 +77,17 @@ def _draw_throughput(axes: Axes, results: Results, setup: str) -> None:
 def _draw_failover(axes: Axes, results: Results) -> None:
     for row, case in enumerate(FAULT_LABELS):
         kvd, etcd = results.failovers[case]
-        for server, (pause, _, failed, *_), offset, color in (
+        for server, cells, offset, color in (
             ("kvd, native build", kvd, -0.21, NATIVE),
-            ("etcd", etcd, 0.21, ETCD),
+            (f"etcd {results.etcd_failover}", etcd, 0.21, ETCD),
         ):
-            bar = axes.barh(row + offset, float(pause), height=0.38, color=color)
-            label = f"{server}: {int(pause):,} ms, failed requests: {failed}"
-            axes.bar_label(bar, [label], padding=4)
+            (pause, least, most, failed, *_), y = map(int, cells), row + offset
+            axes.barh(y, pause, height=0.38, color=color)
+            axes.hlines(y, least, most, color="black", linewidth=0.7)
+            label = f"  {server}: {pause:,} ms, {failed} failed writes"
+            axes.text(most, y, label, va="center")
     axes.set_yticks(range(len(FAULT_LABELS)), FAULT_LABELS.values())
     axes.invert_yaxis()
-    axes.margins(x=0.6)
+    axes.margins(x=0.8)
     axes.xaxis.set_visible(False)
     axes.spines.bottom.set_visible(False)

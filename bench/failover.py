@@ -1,175 +1,173 @@
 """
-Measures what a Python application notices when one member fails.
+Measures how soon a cluster accepts writes again after a fault of its leader.
 
-The application has one blocking client with default limits and all endpoints. It holds
-a lock, while one thread writes and another one reads. It never retries by itself.
+A gRPC client starts a put through a follower every 10 ms, whether or not earlier puts
+have completed, and never retries. A client that waited for each put would measure its
+own timeout instead, whenever a put is lost with the leader.
 """
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager
+from collections.abc import Sequence
 from itertools import pairwise
+from queue import SimpleQueue
 from statistics import median
+from typing import Self
 
 import attrs
+import grpc
 
 from bench.faults import FAULTS
 from bench.table import BenchFailed
-from kvd.client import ClientError
-from kvd.client.sync import Client
+from bench.v3_loads import V3Client
+from kvd.store.protobuf import messages as pb
 from tests.support.servers import Server, start_all
 
-HEADINGS = (
-    "server",
-    "write pause ms",
-    "spread",
-    "failed",
-    "at most",
-    "read pause ms",
-    "locks lost",
-)
-LOCK_TTL = 10
-FAULT_SECONDS = LOCK_TTL + 2
-"""Longer than the lock's TTL and the client's timeout, so that both can expire."""
-SETTLE_SECONDS = 1.5
-THINK_SECONDS = 0.01
+HEADINGS = ("server", "pause ms", "min", "max", "failed puts", "min", "max")
+KEY = b"key"
+INTERVAL_SECONDS = 0.01
+TIMEOUT_SECONDS = 2
+SETTLE_SECONDS = 0.5
+RECOVERY_SECONDS_MAX = 30
 
 
 @attrs.frozen
 class Case:
     """
-    One of the ``FAULTS``. The application starts at a follower.
+    One of the ``FAULTS``, at the leader.
 
-    :ivar at_leader: False if the fault is at that follower.
+    :ivar seconds: the fault lasts this long, and then until a put succeeds.
     """
 
     members: int
     fault: str
-    at_leader: bool
+    seconds: float = 2
 
     @property
     def name(self) -> str:
-        place = "" if self.at_leader else " at own member"
-        return f"failover with {self.members} members, {self.fault}{place}"
+        return f"failover with {self.members} members, {self.fault}"
 
 
 CASES = (
-    *(Case(3, fault, at_leader) for at_leader in (True, False) for fault in FAULTS),
-    *(Case(5, fault, at_leader=True) for fault in ("crash", "restart", "silence")),
+    *(Case(3, fault) for fault in ("crash", "restart", "silence", "partition")),
+    # Includes the leadership transfer that kvd starts after about 8 seconds.
+    Case(3, "frozen disk", seconds=10),
+    *(Case(5, fault) for fault in ("crash", "silence")),
 )
+
+
+@attrs.frozen
+class Outcome:
+    """The time at which a put completed, and whether it succeeded."""
+
+    seconds: float
+    is_acknowledged: bool
 
 
 @attrs.frozen
 class Failover:
     """
-    What the application noticed. A pause is the longest time without a success.
+    The result of one round.
 
-    :ivar failed: the reads and writes that raised an error.
+    :ivar pause_ms: the longest time between two acknowledged puts.
+    :ivar failed: the puts that were rejected or timed out.
     """
 
-    write_pause_ms: float
-    read_pause_ms: float
+    pause_ms: float
     failed: int
-    has_lost_lock: bool
 
 
-@attrs.define
-class Workload:
-    """Writes one key, and checks each read against the writes that preceded it."""
+def evaluate(outcomes: Sequence[Outcome], applied: int) -> Failover:
+    """
+    Return the result of a round in which the cluster has applied ``applied`` puts.
 
-    _client: Client
-    _started: int = 0
-    _acknowledged: int = 0
+    :raises BenchFailed: a write is missing, or was applied twice.
+    """
+    times = sorted(put.seconds for put in outcomes if put.is_acknowledged)
+    if not len(times) <= applied <= len(outcomes):
+        raise BenchFailed(
+            f"of {len(outcomes)} puts, {len(times)} succeeded and {applied} applied"
+        )
+    pause = max(later - earlier for earlier, later in pairwise(times))
+    return Failover(1e3 * pause, len(outcomes) - len(times))
 
-    def write(self) -> None:
-        self._started += 1
-        self._client.put("key", "value")
-        self._acknowledged += 1
 
-    def read(self) -> None:
-        """:raises BenchFailed: a write is missing, or was applied twice."""
-        acknowledged = self._acknowledged
-        found = self._client.get("key")
-        applied = 0 if found is None else found.version
-        if not acknowledged <= applied <= self._started:
-            raise BenchFailed(
-                f"of {self._started} puts, {acknowledged} succeeded and "
-                f"{applied} applied"
-            )
+class _Writer:
+    """Starts puts at a fixed interval, and records their outcomes."""
+
+    def __init__(self, client: V3Client) -> None:
+        self._put = client.call("KV/Put")
+        self._completed: SimpleQueue[Outcome] = SimpleQueue()
+        self._acknowledged = threading.Event()
+        self._stopped = threading.Event()
+        self._started = 0
+        self._thread = threading.Thread(target=self._start_puts)
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stopped.set()
+        self._thread.join()
+
+    def finish(self) -> list[Outcome]:
+        """Start no more puts, and return the outcomes once all puts have completed."""
+        self.__exit__()
+        return [self._completed.get() for _ in range(self._started)]
+
+    def wait_for_acknowledgment(self) -> None:
+        self._acknowledged.clear()
+        if not self._acknowledged.wait(RECOVERY_SECONDS_MAX):
+            raise BenchFailed(f"no put succeeded for {RECOVERY_SECONDS_MAX} seconds")
+
+    def _start_puts(self) -> None:
+        request, due = pb.PutRequest(key=KEY, value=b"value"), time.monotonic()
+        while not self._stopped.wait(due - time.monotonic()):
+            self._put.future(request, TIMEOUT_SECONDS).add_done_callback(self._record)
+            self._started += 1
+            due += INTERVAL_SECONDS
+
+    def _record(self, put: grpc.Future) -> None:
+        outcome = Outcome(time.monotonic(), put.exception() is None)
+        self._completed.put(outcome)
+        if outcome.is_acknowledged:
+            self._acknowledged.set()
 
 
 def measure(members: Sequence[Server], case: Case) -> Failover:
     """
-    Start a cluster, and run the application through one fault.
+    Start a cluster, and write through a follower during one fault.
 
     :raises BenchFailed: the cluster broke a guarantee, or did not recover.
     """
     for member in members:
-        # A configuration file turns it off by default in etcd 3.4 and 3.5.
+        # Finds the leader. A configuration file turns it off in etcd 3.4 and 3.5.
         member.options["enable-grpc-gateway"] = True
     with FAULTS[case.fault](members) as inject:
         start_all(members)
         name = members[0].leader_name()
-        ordered = sorted(members, key=lambda member: member.name == name)
-        try:
-            with Client([member.url for member in ordered]) as client:
-                return _run(client, inject(ordered[-1 if case.at_leader else 0]))
-        except ClientError as error:
-            raise BenchFailed(f"a request failed without a fault: {error}") from None
+        follower, *_, leader = sorted(members, key=lambda member: member.name == name)
+        with V3Client(follower.port) as client, _Writer(client) as writer:
+            writer.wait_for_acknowledgment()
+            time.sleep(SETTLE_SECONDS)
+            with inject(leader):
+                time.sleep(case.seconds)
+                writer.wait_for_acknowledgment()
+                outcomes = writer.finish()
+                read = client.call("KV/Range")
+                found = read(pb.RangeRequest(key=KEY), RECOVERY_SECONDS_MAX)
+    return evaluate(outcomes, pb.RangeResponse.FromString(found).kvs[0].version)
 
 
 def summarize(rounds: Sequence[Failover]) -> list[str]:
     """Return the table cells for the rounds of one server."""
-    pauses = [result.write_pause_ms for result in rounds]
+    pauses = [result.pause_ms for result in rounds]
     failed = [result.failed for result in rounds]
     return [
-        f"{median(pauses):.0f}",
-        f"{min(pauses):.0f} .. {max(pauses):.0f}",
-        f"{median(failed):.0f}",
-        str(max(failed)),
-        f"{median(result.read_pause_ms for result in rounds):.0f}",
-        str(sum(result.has_lost_lock for result in rounds)),
+        f"{statistic(values):.0f}"
+        for values in (pauses, failed)
+        for statistic in (median, min, max)
     ]
-
-
-def _run(client: Client, fault: AbstractContextManager[None]) -> Failover:
-    workload, done = Workload(client), threading.Event()
-    time.sleep(SETTLE_SECONDS)
-    held = client.lock("lock", ttl=LOCK_TTL)
-    with ThreadPoolExecutor() as threads:
-        writer = threads.submit(_repeat, workload.write, done)
-        reader = threads.submit(_repeat, workload.read, done)
-        try:
-            time.sleep(SETTLE_SECONDS)
-            with fault:
-                time.sleep(FAULT_SECONDS)
-            # A member that returns can disturb the others, or apply old requests.
-            time.sleep(SETTLE_SECONDS)
-        finally:
-            done.set()
-    write_pause_ms, failed_writes = writer.result()
-    read_pause_ms, failed_reads = reader.result()
-    workload.read()
-    has_lost_lock = not held.is_held or client.get(held.key) is None
-    held.release()
-    return Failover(
-        write_pause_ms, read_pause_ms, failed_writes + failed_reads, has_lost_lock
-    )
-
-
-def _repeat(request: Callable[[], None], done: threading.Event) -> tuple[float, int]:
-    """Repeat a request. Return the longest pause in ms, and the number of errors."""
-    times, failed = [time.monotonic()], 0
-    while not done.wait(THINK_SECONDS):
-        try:
-            request()
-        except ClientError:
-            failed += 1
-        else:
-            times.append(time.monotonic())
-    times.append(time.monotonic())
-    return 1e3 * max(later - earlier for earlier, later in pairwise(times)), failed

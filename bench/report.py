@@ -18,15 +18,21 @@ CHART = PAGE.with_suffix(".svg")
 SECURE = "Three members, mutual TLS and RBAC"
 SINGLE = "One member, no TLS"
 V2 = "The v2 API"
-BRIEF_FAILOVER = "Longest pause in an application's writes, with three members"
+BRIEF_FAILOVER = (
+    "Time until three members accept writes again, and the writes that fail"
+)
+FAILOVER = "Failover"
 # The failover cases in the README and the chart, with their labels.
 FAULT_LABELS = {
-    "3 members, crash": "The leader crashes",
+    "3 members, crash": "The leader's process is killed",
     "3 members, restart": "The leader restarts",
     "3 members, frozen disk": "The leader's disk freezes",
-    "3 members, silence": "The leader goes silent",
-    "3 members, partition": "The leader is cut off",
-    "3 members, silence at own member": "The client's member goes silent",
+    "3 members, silence": "The leader's machine hangs or loses power",
+    "3 members, partition": "The leader is cut off from its peers",
+}
+_ALL_FAULT_LABELS = FAULT_LABELS | {
+    "5 members, crash": "Five members: the leader's process is killed",
+    "5 members, silence": "Five members: the leader's machine hangs",
 }
 _TABLE = re.compile(r"^\.\. table:: (.+)\n\n(?: .*\n)+", re.MULTILINE)
 
@@ -38,8 +44,9 @@ class Results:
     """
     The published results.
 
-    :ivar etcd: the version of etcd in all runs of the v3 API.
+    :ivar etcd: the version of etcd in all throughput and sizing runs of the v3 API.
     :ivar etcd_v2: the same for the v2 API, which etcd 3.6 removed.
+    :ivar etcd_failover: the same for the failover runs.
     :ivar native: the native build's measurements and ratios by setup and workload.
     :ivar pure: the same for the pure-Python build.
     :ivar failovers: the cells of ``failover.summarize``, for kvd and for etcd, by case.
@@ -48,6 +55,7 @@ class Results:
 
     etcd: str
     etcd_v2: str
+    etcd_failover: str
     native: dict[tuple[str, str], dict[str, Any]]
     pure: dict[tuple[str, str], dict[str, Any]]
     failovers: dict[str, Rows]
@@ -58,10 +66,10 @@ class Results:
         """
         Combine the JSON files in a directory, pooling the rounds of each workload.
 
-        :raises ValueError: the runs of one API did not all use the same etcd release.
+        :raises ValueError: runs that share a table used different etcd releases.
         """
         native, pure, failovers, sizes, servers = {}, {}, {}, [], set()
-        v2_servers = set()
+        v2_servers, failover_servers = set(), set()
         for file in sorted(directory.glob("*.json")):
             run = json.loads(file.read_text(encoding="utf-8"))
             for figure in run["figures"]:
@@ -79,29 +87,30 @@ class Results:
                 for name, server, *cells in rows:
                     case = name.removeprefix("failover with ")
                     failovers.setdefault(case, []).insert(0, cells)
-                    servers.add(server)
+                    failover_servers.add(server)
         servers.discard("kvd")
-        if len(servers) != 1 or len(v2_servers) > 1:
+        failover_servers.discard("kvd")
+        if len(servers) != 1 or len(failover_servers) != 1 or len(v2_servers) > 1:
             raise ValueError(f"each API in {directory} must use one etcd release")
         sizes.sort(key=lambda rows: float(rows[0][0].removesuffix(" GB")))
         (etcd,), (etcd_v2,) = servers, v2_servers or servers
-        return cls(etcd, etcd_v2, native, pure, failovers, sizes)
+        return cls(etcd, etcd_v2, *failover_servers, native, pure, failovers, sizes)
 
     def tables(self) -> dict[str, Rows]:
         """Return all tables by caption. The first row has the headings."""
         return {
-            BRIEF_FAILOVER: self._brief_failover(),
+            BRIEF_FAILOVER: self._failover(FAULT_LABELS),
             SECURE: self._throughput(SECURE),
             SINGLE: self._throughput(SINGLE),
             V2: self._throughput(V2),
-            "Failover": self._failover(),
+            FAILOVER: self._failover(_ALL_FAULT_LABELS),
             "Store size (kvd / etcd)": self._sizing(),
         }
 
     def describe_chart(self) -> str:
         """Return the chart's data as text, which the SVG file includes."""
         tables = self.tables()
-        rows = (row for name in (SECURE, SINGLE, "Failover") for row in tables[name])
+        rows = (row for name in (SECURE, SINGLE, FAILOVER) for row in tables[name])
         return "\n".join("; ".join(row) for row in rows)
 
     def _throughput(self, setup: str) -> Rows:
@@ -119,20 +128,15 @@ class Results:
         has_pure = any(row[-1] for row in rows[1:])
         return rows if has_pure else [row[:-1] for row in rows]
 
-    def _failover(self) -> Rows:
-        rows = [["Case", "kvd pause", "Failed", f"etcd {self.etcd} pause", "Failed"]]
-        for case, servers in self.failovers.items():
-            rows.append([case])
-            for pause, spread, failed, most, *_ in servers:
-                rows[-1].append(f"{pause} ms ({spread.replace('..', 'to')})")
-                rows[-1].append(f"{failed} (at most {most})")
-        return rows
-
-    def _brief_failover(self) -> Rows:
-        rows = [["Fault", "kvd", f"etcd {self.etcd}"]]
-        for case, label in FAULT_LABELS.items():
-            pauses = (f"{int(pause):,} ms" for pause, *_ in self.failovers[case])
-            rows.append([label, *pauses])
+    def _failover(self, labels: dict[str, str]) -> Rows:
+        """Return the medians and ranges of the given cases."""
+        rows = [
+            ["Fault", "kvd, ms", "Failed", f"etcd {self.etcd_failover}, ms", "Failed"]
+        ]
+        for case, label in labels.items():
+            rows.append([label])
+            for cells in self.failovers[case]:
+                rows[-1] += [_with_range(*cells[:3]), _with_range(*cells[3:])]
         return rows
 
     def _sizing(self) -> Rows:
@@ -151,6 +155,11 @@ def _workload(name: str) -> tuple[str, str]:
     if name.startswith("v3 "):
         return SINGLE, name.removeprefix("v3 ")
     return V2, name.removeprefix("v2 ")
+
+
+def _with_range(middle: str, least: str, most: str) -> str:
+    spread = "" if least == most else f" ({int(least):,} to {int(most):,})"
+    return f"{int(middle):,}{spread}"
 
 
 def _ratio(figure: dict[str, Any]) -> str:

@@ -7,8 +7,10 @@ import shutil
 
 import pytest
 
+from bench.failover import CASES
 from bench.report import (
     CHART,
+    FAILOVER,
     PAGE,
     PUBLISHED,
     README,
@@ -38,7 +40,7 @@ def test_readme_chart_was_drawn_from_the_published_results():
 
 def test_results_against_different_etcd_releases_are_rejected(tmp_path):
     shutil.copytree(PUBLISHED, tmp_path, dirs_exist_ok=True)
-    file = tmp_path / "failover.json"
+    file = tmp_path / "sizing.json"
     file.write_text(file.read_text().replace(Results.read().etcd, "3.0.0"))
     with pytest.raises(ValueError, match="one etcd release"):
         Results.read(tmp_path)
@@ -51,3 +53,10 @@ def test_v2_table_names_its_own_etcd_release(tmp_path):
     tables = Results.read(tmp_path).tables()
     assert "etcd 3.0.0" in tables[V2][0]
     assert f"etcd {published.etcd}" in tables[SINGLE][0]
+
+
+def test_every_failover_case_is_published():
+    results = Results.read()
+    names = {case.name.removeprefix("failover with ") for case in CASES}
+    assert set(results.failovers) == names
+    assert len(results.tables()[FAILOVER]) == 1 + len(names)
