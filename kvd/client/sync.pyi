@@ -262,7 +262,8 @@ class Client:
         :param lease: a lease or lease ID to attach the key to.
         :param ttl: the whole seconds after which the key expires; see :meth:`lease`.
             It can last up to 2% plus 3 seconds longer, because it shares a lease with
-            other keys. That lease cannot be revoked, and should not be renewed. Without
+            other keys. A leader's crash can restart up to twice the TTL. That lease
+            cannot be revoked, and should not be renewed or passed as ``lease``. Without
             ``lease`` and ``ttl``, the key does not expire.
         :param when: conditions that must all be true.
         :raises kvd.client.CompareFailed: a condition is false. Nothing was changed.

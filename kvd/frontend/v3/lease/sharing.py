@@ -55,14 +55,22 @@ class Grant(NamedTuple):
 
 
 class _Slot(NamedTuple):
+    """
+    The keys that may share a lease.
+
+    :ivar ttl_bits: keeps TTLs within a factor of two, because a new leader or a
+        keep-alive restarts a lease with the TTL that it was granted.
+    """
+
     user: str
+    ttl_bits: int
     deadline_seconds: int
     shard: int = 0
 
 
 class SharedLeases:
     """
-    Rounds deadlines up, and grants one lease for each user and deadline.
+    Rounds deadlines up, and grants one lease for each user, deadline and TTL range.
 
     The table is only a hint. The leader confirms that a lease has the right TTL left,
     so no key's lifetime depends on this member's clock.
@@ -96,10 +104,10 @@ class SharedLeases:
         now = self._clock.seconds()
         # Steps are powers of two, so that different TTLs arrive at the same deadlines.
         step = 1 << max(0, (ttl // _STEPS_PER_TTL_MIN).bit_length() - 1)
-        slot = _Slot(user, ceil((now + ttl) / step) * step)
+        slot = _Slot(user, ttl.bit_length(), ceil((now + ttl) / step) * step)
         # Always start at the first shard, so that leases emptied by overwrites refill.
         while self._is_full(slot):
-            slot = _Slot(user, slot.deadline_seconds, slot.shard + 1)
+            slot = slot._replace(shard=slot.shard + 1)
         rounded = ceil(slot.deadline_seconds - now)
         if (known := self._grants.get(slot)) is not None:
             left = await self._seconds_left(known.lease_id)

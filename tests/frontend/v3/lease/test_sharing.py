@@ -70,6 +70,21 @@ def test_key_lasts_at_least_its_ttl_and_not_much_longer(member):
         member.advance(random.random() / 2)
 
 
+@pytest.mark.parametrize(
+    ("earlier", "ttl"), [(46, 6), (300, 10), (130, 64), (127, 64), (63, 32)]
+)
+def test_restart_of_a_shared_lease_at_most_doubles_a_keys_ttl(member, earlier, ttl):
+    put(member, "/earlier", earlier)
+    member.advance(earlier - ttl - 1)
+    granted = 0
+    for _ in range(6):  # One of these has the rounded deadline of the earlier key.
+        lease = call(member, "lease/timetolive", ID=put(member, "/k", ttl))
+        granted = max(granted, int(lease["grantedTTL"]))
+        member.advance(1)
+    assert granted <= 2 * ttl
+    assert (granted >= earlier) == (earlier < 2 * ttl)
+
+
 def test_longest_ttl_is_not_rounded_beyond_the_maximum(member):
     assert seconds_left(member, put(member, "/k", 9 * 10**9)) <= 9 * 10**9
 
@@ -137,6 +152,20 @@ def test_user_never_gets_a_lease_that_another_user_can_revoke(as_user):
     as_user("root", "revoke", ID=first["ID"])
     as_user("eve", "grant", ID=first["ID"], TTL=first["TTL"])
     assert grant("root")["ID"] != first["ID"]
+
+
+def test_key_with_a_ttl_can_be_rewritten_beside_a_key_of_another_user(member, as_user):
+    root, eve = ("root", "secret"), ("eve", "secret")
+    permission = {"permType": "READWRITE", "key": "ZXZl"}  # The key is "eve".
+    call(member, "auth/role/add", root, name="own")
+    call(member, "auth/role/grant", root, name="own", perm=permission)
+    call(member, "auth/user/grant", root, user="eve", role="own")
+    lease = put(member, "eve", DAY, root)
+    assert put(member, "other", DAY, root) == lease
+    with pytest.raises(v3.PermissionDenied):
+        member.result_of(member.v3_client(auth=eve).put("eve", "", lease=lease))
+    call(member, "kv/put", eve, key="ZXZl", ignore_lease=True)
+    assert put(member, "eve", DAY, eve) != lease
 
 
 def test_user_cannot_replace_a_lease_between_roots_grant_and_put(as_user):
