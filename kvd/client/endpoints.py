@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from kvd.client.limits import Limits
-from kvd.net.client_core import CLIENT_PORT, parse_endpoint
+from kvd.net.client_core import CLIENT_PORT, may_discover, parse_endpoint
 
 LOCAL_ENDPOINT: Final = f"127.0.0.1:{CLIENT_PORT}"
 """The default endpoint. It has no scheme, so that TLS settings select HTTPS."""
@@ -69,7 +69,6 @@ class Endpoints:
                 f"more than {self._max} endpoints; raise Limits.endpoints_max"
             )
         self._order = list(self._configured)
-        self._secure = all(parse_endpoint(url).secure for url in self._configured)
 
     @property
     def in_retry_order(self) -> tuple[str, ...]:
@@ -89,16 +88,12 @@ class Endpoints:
             self._order.append(endpoint)
 
     def replace_discovered_endpoints(self, urls: Iterable[str]) -> None:
-        """
-        Replace the discovered endpoints, keeping the configured ones.
-
-        If all configured endpoints use TLS, plain HTTP endpoints are ignored. Otherwise
-        a member could make the client send credentials in clear text.
-        """
+        """Replace the discovered endpoints, keeping the configured ones."""
+        configured = [*map(parse_endpoint, self._configured)]
         found = [
             url
             for url in normalize_endpoints(urls)
-            if url.startswith("https:") or not self._secure
+            if may_discover(parse_endpoint(url), configured)
         ]
         kept = [url for url in self._order if url in (*found, *self._configured)]
         new = [url for url in found if url not in kept]

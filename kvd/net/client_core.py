@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import re
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple
 from urllib.parse import quote
@@ -94,6 +94,19 @@ class Endpoint(NamedTuple):
     def prefix(self) -> str:
         """The percent-encoded path that is prepended to every request target."""
         return "" if self.socket_path else quote(self.path, safe="/%:!$&'()*+,;=")
+
+
+def may_discover(advertised: Endpoint, configured: Sequence[Endpoint]) -> bool:
+    """
+    Return whether a client may send requests, and its password, to an advertised URL.
+
+    An endpoint with a path is a site or a reverse proxy. The login may depend on it,
+    and the members' own ports would bypass it. If all configured endpoints use TLS, a
+    member must not make the client send credentials in clear text.
+    """
+    if any(endpoint.prefix for endpoint in configured):
+        return False
+    return advertised.secure or not all(endpoint.secure for endpoint in configured)
 
 
 def parse_endpoint(text: str, *, has_tls: bool = False) -> Endpoint:

@@ -93,6 +93,14 @@ def test_plain_http_endpoints_are_ignored_when_all_configured_use_tls(cluster):
     assert client.endpoints == ("https://a:443", "https://c:443")
 
 
+@pytest.mark.parametrize("configured", [[f"{A}/kvd"], [A, f"{C}/kvd"]])
+def test_sync_does_not_bypass_a_mount_point(cluster, configured):
+    client = cluster.client(*configured)
+    synced = client.sync()
+    cluster.last.reply_with(200, members(B))
+    assert result(synced) == tuple(configured)
+
+
 def test_endpoints_are_synced_again_after_the_configured_interval(cluster):
     client = cluster.client(A, sync_seconds=60)
     first = client.get("/k")

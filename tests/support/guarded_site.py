@@ -45,7 +45,8 @@ class GuardedSite(Server):
 @contextmanager
 def guarded_site(directory: Path, **options: object) -> Iterator[GuardedSite]:
     site = GuardedSite(ServerLocation(directory, *free_ports(2)), options)
-    site.options |= {"listen_client_urls": site.url, "advertise_client_urls": site.url}
+    urls = {"listen_client_urls": site.url, "advertise_client_urls": site.url}
+    site.options = urls | site.options
     site.start()
     try:
         site.wait_ready()

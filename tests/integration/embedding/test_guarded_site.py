@@ -82,6 +82,22 @@ def test_denial_by_a_guard_names_the_fix(unprotected, auth):
     )
 
 
+def test_kvctl_needs_only_the_mount_point_if_the_advertised_url_is_unreachable(
+    tmp_path,
+):
+    with guarded_site(tmp_path, advertise_client_urls=f"http://{HOST}:1") as site:
+        flags = (
+            "--endpoints",
+            site.mount("basic"),
+            "-u",
+            "anna:secret",
+            *LONG_TIMEOUTS,
+        )
+        for command in "set /a 1", "member list", "cluster-health":
+            result = run_kvctl("--api", "2", *flags, *command.split())
+            assert result.status == 0, result
+
+
 def test_advertised_url_cannot_obtain_the_password_by_a_challenge(unprotected):
     seconds = WAIT_TIMEOUT_SECONDS
     settings = TransportSettings(seconds, seconds, 1000, auth=("anna", "secret"))

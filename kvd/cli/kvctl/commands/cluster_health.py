@@ -24,6 +24,7 @@ from kvd.health.findings import Level
 from kvd.health.links import check_links
 from kvd.health.member import Member
 from kvd.health.observations import Metrics, Observation
+from kvd.net.client_core import parse_endpoint
 
 INTERVAL_SECONDS: Final = 10
 _HEALTH: Final = "/health"
@@ -101,20 +102,23 @@ def _connect_and_list_members(context: Context) -> tuple[Cluster, Sequence[Membe
     cluster = context.connect(sync=False)
     try:
         members = MembershipClient(cluster).members()
-        if any(member.has_started and not member.client_urls for member in members):
-            members = _with_given_endpoints(cluster, members)
+        is_mounted = any(parse_endpoint(url).prefix for url in cluster.endpoints)
+        if is_mounted or any(it.has_started and not it.client_urls for it in members):
+            members = _with_working_endpoints(cluster, members)
         return cluster, members
     except ClusterError as error:
         context.print_lines("cluster may be unhealthy: failed to list members")
         raise command_error(error, SERVER_ERROR) from None
 
 
-def _with_given_endpoints(cluster: Cluster, members: Sequence[Member]) -> list[Member]:
-    """Give each member that advertises no client URL the endpoint that it serves."""
-    given = MemberStatusCollector(cluster, JobPool()).discover_members().given_endpoints
+def _with_working_endpoints(
+    cluster: Cluster, members: Sequence[Member]
+) -> list[Member]:
+    """Give each member the advertised or given endpoint at which it responds."""
+    found = MemberStatusCollector(cluster, JobPool()).discover_members().endpoints
     return [
-        member._replace(client_urls=member.client_urls or (given[member.member_id],))
-        if member.member_id in given
+        member._replace(client_urls=(found[member.member_id],))
+        if member.member_id in found
         else member
         for member in members
     ]

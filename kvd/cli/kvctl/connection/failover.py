@@ -32,6 +32,7 @@ from kvd.net.client_core import (
     Verdict,
     backoff_seconds,
     classify_response,
+    may_discover,
     parse_endpoint,
 )
 
@@ -271,10 +272,8 @@ class Cluster:
         """
         Replace the configured endpoints with the client URLs of all members.
 
-        If all configured endpoints use https, only https URLs replace them, so that
-        credentials are not sent in clear text. If there are none, as behind a proxy
-        that terminates TLS or in an application's site, the configured endpoints
-        remain.
+        The configured endpoints remain if :func:`may_discover` allows none of them, as
+        behind a proxy that terminates TLS or in an application's site.
 
         :raises ClusterError: if no member is reachable, or none returns a member list.
         """
@@ -286,8 +285,7 @@ class Cluster:
             found = [parse_endpoint(url) for url in urls][:ENDPOINTS_MAX]
         except ValueError as error:
             raise InvalidResponse(str(error)) from None
-        if all(item.secure for item in self._endpoints):
-            found = [item for item in found if item.secure]
+        found = [item for item in found if may_discover(item, self._endpoints)]
         found = found or [*self._endpoints]
         if {*found} != {*self._endpoints} or len(found) != len(self._endpoints):
             self._endpoints = tuple(self._shuffle(found))

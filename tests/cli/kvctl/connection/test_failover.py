@@ -171,6 +171,18 @@ def test_endpoint_sync_replaces_endpoints_with_the_members_client_urls(transport
     assert client.endpoints == (B, C)
 
 
+@pytest.mark.parametrize(
+    ("given", "taken"), [(f"{A}/kvd", f"{A}/kvd"), ("unix:///run/kvd.sock", B)]
+)
+def test_endpoint_sync_stays_at_a_mount_point_but_not_at_a_socket(
+    transport, given, taken
+):
+    transport.responses = {given: members(B)}
+    client = cluster(transport, given)
+    client.sync()
+    assert client.endpoints == (taken,)
+
+
 def test_syncing_an_unchanged_endpoint_list_keeps_the_last_working_endpoint_first(
     transport,
 ):
