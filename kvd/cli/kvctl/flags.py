@@ -131,6 +131,12 @@ GLOBAL_OPTIONS: Final = (
     option("--password", "The user's password. KVCTL_PASSWORD is safer."),
     option("--timeout", "Timeout for each request to an endpoint.", duration, "2s"),
     option(
+        "--dial-timeout",
+        "Timeout for connecting to an endpoint. 0s means the value of --timeout.",
+        duration,
+        "0s",
+    ),
+    option(
         "--total-timeout --command-timeout",
         "Timeout for the whole command, except for watches.",
         duration,

@@ -85,12 +85,13 @@ def build_settings(context: Context) -> TransportSettings:
 
     :raises CommandError: if a TLS file is unusable.
     """
-    total = context.duration_flag("total-timeout")
+    request_seconds = max(0.0, context.duration_flag("timeout"))
+    dial_seconds = max(0.0, context.duration_flag("dial-timeout"))
     files = tls_files(context)
     files.check()
     return TransportSettings(
-        request_seconds=max(0.0, context.duration_flag("timeout")),
-        dial_seconds=min(DIAL_SECONDS, total) if total else DIAL_SECONDS,
+        request_seconds=request_seconds,
+        dial_seconds=dial_seconds or request_seconds or DIAL_SECONDS,
         body_bytes_max=context.int_flag("response-bytes-max"),
         files=files,
         auth=context.credentials,

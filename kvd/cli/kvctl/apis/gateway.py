@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Generator, Iterable, Mapping
 from functools import partial
-from math import inf
 from typing import Any, Final, TypeAlias
 
 from kvd.cli.kvctl.apis.endpoints import build_settings, connect
@@ -251,11 +250,6 @@ def connect_gateway(context: Context, *formats: str) -> BlockingGatewayClient:
             raise CommandError(f"--output must be {choices}", BAD_FEATURE)
         context.warn(f"Warning: ignoring {variable}, because it is not {choices}")
     settings = build_settings(context)
-    # Apply the per-request timeout to connecting, so that a write fails over from an
-    # unreachable endpoint. Only waiting for its response may take the whole command
-    # timeout.
-    dial_seconds = min(settings.dial_seconds, settings.request_seconds or inf)
-    settings = settings._replace(dial_seconds=dial_seconds)
     cluster = connect(context, sync=False, request_settings=settings)
     return BlockingGatewayClient(cluster, settings.auth)
 

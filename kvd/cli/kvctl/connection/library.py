@@ -13,6 +13,7 @@ from collections.abc import Coroutine, Sequence
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar, cast
 
+import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.base.reactor import Reactor
@@ -31,6 +32,7 @@ from kvd.client import (
     Attempt,
     ClientError,
     KeysError,
+    Limits,
     NoResponse,
     OutcomeUnknown,
     RequestRejected,
@@ -77,6 +79,11 @@ def client_options(
         ca_file=files.ca, cert_file=files.certificate, key_file=files.key
     )
     return {"auth": auth, "tls": tls}
+
+
+def with_dial_timeout(limits: Limits, seconds: float) -> Limits:
+    """Apply the value of ``--dial-timeout``, if it was given."""
+    return attrs.evolve(limits, connect_seconds=seconds) if seconds > 0 else limits
 
 
 def _endpoint_failure(attempt: Attempt) -> EndpointFailed:

@@ -350,15 +350,12 @@ class BlockingTransport:
             raise DeadlineExceeded(endpoint.url, text, verdict=Verdict.NOT_APPLIED)
         connection = self._get_connection(endpoint)
         seconds = 0.0 if request.long_poll else self._settings.request_seconds
-        headers_deadline = min(due, now + (seconds or inf))
         with self._translate_errors(endpoint, connection, due) as progress:
             if connection.sock is None:
-                connect_deadline = min(
-                    headers_deadline, now + self._settings.dial_seconds
-                )
+                connect_deadline = min(due, now + self._settings.dial_seconds)
                 self._apply_deadline(connection, connect_deadline)
                 connection.connect()
-            self._apply_deadline(connection, headers_deadline)
+            self._apply_deadline(connection, min(due, self._clock() + (seconds or inf)))
             progress["verdict"] = Verdict.UNKNOWN
             response = self._send_request(connection, endpoint, request)
             if request.streamed and response.status == 200:

@@ -9,6 +9,7 @@ from contextlib import suppress
 import pytest
 
 from kvd.cli.kvctl.connection.transport import (
+    BlockingConnection,
     BlockingTransport,
     ClientRequest,
     TransportSettings,
@@ -53,6 +54,25 @@ def test_debug_output_shows_the_request_as_a_curl_command(body, shown):
 def test_debug_output_omits_login_password():
     request = ClientRequest("POST", "/v3/auth/authenticate", b'{"password":"sesame"}')
     assert "sesame" not in curl_command(parse_endpoint("http://m1:1"), request)
+
+
+@pytest.mark.parametrize(("dial_seconds", "expected"), [(1, 1), (9, 9), (90, 60)])
+def test_connecting_is_limited_by_the_dial_timeout_and_the_deadline(
+    monkeypatch, dial_seconds, expected
+):
+    timeouts = []
+
+    def time_out(_):
+        raise TimeoutError
+
+    monkeypatch.setattr(BlockingConnection, "connect", time_out)
+    monkeypatch.setattr(BlockingConnection, "set_timeout", timeouts.append)
+    transport = BlockingTransport(
+        TransportSettings(2, dial_seconds, 1), clock=lambda: 0
+    )
+    with pytest.raises(EndpointFailed, match="no connection"):
+        transport.send(parse_endpoint("http://m1:1"), ClientRequest("GET", "/"), 60)
+    assert timeouts == [expected]
 
 
 def stream_lines(how, **settings):

@@ -15,7 +15,7 @@ from kvd.cli.kvctl.apis.endpoints import (
 )
 from kvd.cli.kvctl.commands.move.accounts import copy_v2_accounts, copy_v3_accounts
 from kvd.cli.kvctl.commands.move.backlog import Store
-from kvd.cli.kvctl.commands.move.clients import ClusterClients, make_clients
+from kvd.cli.kvctl.commands.move.clients import LIMITS, ClusterClients, make_clients
 from kvd.cli.kvctl.commands.move.migration import Migration
 from kvd.cli.kvctl.commands.move.migrator import StoreMigrator
 from kvd.cli.kvctl.commands.move.records import MARKER
@@ -25,6 +25,7 @@ from kvd.cli.kvctl.connection.library import (
     background_reactor,
     library_error,
     run_coroutine,
+    with_dial_timeout,
 )
 from kvd.cli.kvctl.connection.tls import TlsFiles
 from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
@@ -82,7 +83,10 @@ def _connect_clusters(
     :raises CommandError: if the flags are invalid.
     """
     connect = partial(
-        make_clients, reactor, lambda line: context.warn(f"kvctl: {line}")
+        make_clients,
+        reactor,
+        lambda line: context.warn(f"kvctl: {line}"),
+        limits=with_dial_timeout(LIMITS, context.duration_flag("dial-timeout")),
     )
 
     if context.string_flag("v2-to-v3"):

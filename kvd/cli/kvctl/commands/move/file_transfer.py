@@ -17,6 +17,7 @@ from kvd.cli.kvctl.connection.library import (
     background_reactor,
     library_error,
     run_coroutine,
+    with_dial_timeout,
 )
 from kvd.cli.kvctl.connection.transport import ClientRequest, curl_command
 from kvd.cli.kvctl.errors import (
@@ -75,7 +76,7 @@ def connect_end(context: Context, request_seconds: float = 0.0) -> ClusterEnd:
     urls = sorted(cluster.endpoints, key=lambda url: url != reached)
     total_seconds = context.duration_flag("total-timeout")
     limits = attrs.evolve(
-        LIMITS,
+        with_dial_timeout(LIMITS, context.duration_flag("dial-timeout")),
         request_seconds=request_seconds or total_seconds,
         body_bytes_max=context.int_flag("response-bytes-max"),
         endpoints_max=len(urls),

@@ -18,10 +18,14 @@ from kvd.cli.kvctl.apis.endpoints import tls_files
 from kvd.cli.kvctl.apis.gateway import as_bytes, connect_gateway, prefix_range_end
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.commands.v3.keys import usage_error
-from kvd.cli.kvctl.connection.library import client_options, library_error
+from kvd.cli.kvctl.connection.library import (
+    client_options,
+    library_error,
+    with_dial_timeout,
+)
 from kvd.cli.kvctl.connection.transport import error_text
 from kvd.cli.kvctl.errors import BAD_ARGUMENTS, CommandError
-from kvd.client import ClientError
+from kvd.client import ClientError, Limits
 from kvd.client.sync import Client, Held
 
 NOT_ACQUIRED: Final = 75
@@ -81,6 +85,9 @@ def _acquire(context: Context, name: str, ttl: int) -> Held:
         context.warn(f"kvctl: waiting for the lock {name}")
     urls = gateway.cluster.endpoints
     options = client_options(urls, tls_files(context), gateway.auth)
+    options["limits"] = with_dial_timeout(
+        Limits(), context.duration_flag("dial-timeout")
+    )
     timeout = context.duration_flag("wait") if context.is_given("wait") else None
     try:
         client = context.closing.enter_context(Client(urls, **options))
