@@ -7,9 +7,13 @@ Runs a command so that all of its descendants can be awaited and signaled.
 
 The guard is this file, run as a program, so it imports only the standard library. As a
 child subreaper (``prctl(2)``), it inherits every orphan, even one that has left the
-command's process group or session. It writes the command's process ID and later its
-status to the socket, and exits after the last descendant. If either the owner or the
-guard dies, the other one kills the descendants.
+command's process group or session. It exits after the last descendant. If either the
+owner or the guard dies, the other one kills the descendants.
+
+The guard writes up to three numbers to the socket: the command's process ID, its
+status, and ``_ONLY_DAEMONS``. A *daemon* is a descendant that has left the command's
+session (``setsid(2)``). The owner may respond with ``_RELEASE``, and the guard then
+exits without killing the daemons.
 
 Without Linux's ``/proc``, only the command and its process group can be signaled.
 """
@@ -27,13 +31,23 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from threading import Thread
-from typing import Final
+from typing import Final, NamedTuple
 
 TERMINAL_SIGNALS: Final = (signal.SIGINT, signal.SIGQUIT)
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP, *TERMINAL_SIGNALS)
 _POLL_SECONDS: Final = 0.05
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _NUMBER_BYTES: Final = 4
+_ONLY_DAEMONS: Final = 0
+_RELEASE: Final = 1
+
+
+class _Process(NamedTuple):
+    name: str
+    is_zombie: bool
+    parent: int
+    group: int
+    session: int
 
 
 class ProcessTree:
@@ -42,6 +56,7 @@ class ProcessTree:
 
     :ivar status: None while the command itself runs, and then its exit status, or the
         negated number of the signal that ended it.
+    :ivar has_only_daemons: the command has exited, and only daemons remain.
     """
 
     def __init__(self, channel: socket.socket, guard: int, command: int) -> None:
@@ -49,15 +64,33 @@ class ProcessTree:
         self._guard = guard
         self._command = command
         self.status: int | None = None
+        self.has_only_daemons = False
 
     def wait(self, seconds: float) -> bool:
         """Wait for at most ``seconds``, and return whether all processes are gone."""
         deadline = time.monotonic() + seconds
         while select.select([self._channel], [], [], seconds)[0]:
-            if (status := _receive_number(self._channel)) is None:
+            if (number := _receive_number(self._channel)) is None:
                 return True
-            self.status, seconds = status, max(0.0, deadline - time.monotonic())
+            if self.status is None:
+                self.status = number
+            else:
+                self.has_only_daemons = True
+            seconds = max(0.0, deadline - time.monotonic())
         return False
+
+    def describe(self) -> str:
+        """List the remaining processes, as in ``gpg-agent (412), sleep (415)``."""
+        found = {pid: _read_process(pid) for pid in _find_descendants(self._guard)}
+        return ", ".join(
+            f"{process.name} ({pid})"
+            for pid, process in sorted(found.items())
+            if process is not None and not process.is_zombie
+        )
+
+    def release(self) -> None:
+        """Let the remaining processes outlive this one."""
+        _send_number(self._channel, _RELEASE)
 
     def send_signal(self, number: int) -> None:
         """Signal every process that has not received the signal from the terminal."""
@@ -72,6 +105,8 @@ def start_process_tree(
     """
     Start a command. When the block ends, kill what remains of it, and wait for that.
 
+    The command inherits the descriptors that this process has inherited.
+
     :raises OSError: if the command cannot be started.
     """
     _adopt_orphans()
@@ -80,10 +115,11 @@ def start_process_tree(
     with channel:
         with guard_channel:
             descriptor = guard_channel.fileno()
+            guard_channel.set_inheritable(True)
             guard = subprocess.Popen(  # noqa: S603 -- the user's own command
                 [sys.executable, "-I", "-S", __file__, str(descriptor), *command],
-                env=environ,
-                pass_fds=[descriptor],
+                env=with_inherited_locale(environ),
+                close_fds=False,
             )
         try:
             pid = _receive_number(channel)
@@ -98,6 +134,22 @@ def start_process_tree(
                 _kill_orphans(unrelated)
 
 
+def with_inherited_locale(environ: Mapping[str, str]) -> dict[str, str]:
+    """
+    Return an environment with the ``LC_CTYPE`` that this process was started with.
+
+    Python sets that variable if it finds the C locale (PEP 538), as under cron.
+    """
+    restored = dict(environ)
+    with suppress(OSError), open("/proc/self/environ", "rb") as file:
+        restored.pop("LC_CTYPE", None)
+        for entry in file.read().split(b"\0"):
+            name, _, value = os.fsdecode(entry).partition("=")
+            if name == "LC_CTYPE":
+                restored[name] = value
+    return restored
+
+
 def _kill_orphans(unrelated: Mapping[int, int]) -> None:
     """Kill and reap the processes that the owner has inherited from a dead guard."""
     while orphans := _find_descendants(os.getpid()).keys() - unrelated.keys():
@@ -109,7 +161,7 @@ def _kill_orphans(unrelated: Mapping[int, int]) -> None:
 
 
 def _run_guard(channel: socket.socket, command: Sequence[str]) -> None:
-    """Start the command, and reap processes until none is left."""
+    """Start the command, and guard it until its last descendant has exited."""
     for number in STOP_SIGNALS:
         # The command would inherit SIG_IGN, but it does not inherit a handler.
         if signal.getsignal(number) is not signal.SIG_IGN:
@@ -121,8 +173,14 @@ def _run_guard(channel: socket.socket, command: Sequence[str]) -> None:
     owner_group, stays = os.getpgrp(), _is_in_foreground()
     if not stays:
         os.setpgid(0, 0)
+    channel.set_inheritable(False)
     try:
-        process = subprocess.Popen(command, process_group=None if stays else 0)  # noqa: S603 -- the user's own command
+        process = subprocess.Popen(  # noqa: S603 -- the user's own command
+            command,
+            env=with_inherited_locale(os.environ),
+            close_fds=False,
+            process_group=None if stays else 0,
+        )
     except OSError as error:
         _send_number(channel, -(error.errno or 1))
         return
@@ -130,20 +188,61 @@ def _run_guard(channel: socket.socket, command: Sequence[str]) -> None:
     _send_number(channel, process.pid)
 
     def kill_when_closed() -> None:
-        _receive_number(channel)
+        if _receive_number(channel) == _RELEASE:
+            os._exit(0)
         while True:  # A process can fork between the search and the signal.
             groups = _find_descendants(os.getpid(), process.pid)
             _signal_processes(groups, owner_group, signal.SIGKILL)
             time.sleep(_POLL_SECONDS)
 
     Thread(target=kill_when_closed, daemon=True).start()
+    _reap_descendants(channel, process)
+
+
+def _reap_descendants(channel: socket.socket, command: subprocess.Popen[bytes]) -> None:
+    """Reap processes until none is left, and report the progress to the owner."""
     with suppress(ChildProcessError):
-        while True:
+        while command.returncode is None:
             pid, status = os.wait()
-            if pid == process.pid and process.returncode is None:
-                process.returncode = os.waitstatus_to_exitcode(status)
-                _send_number(channel, process.returncode)
-    while not _has_proc() and _send_signal(-process.pid, 0):
+            if pid == command.pid:
+                command.returncode = os.waitstatus_to_exitcode(status)
+        _send_number(channel, command.returncode)
+        if _has_proc():
+            # The command may have started a session of its own.
+            _wait_for_sessions({os.getsid(0), command.pid})
+            _send_number(channel, _ONLY_DAEMONS)
+        while True:
+            os.wait()
+    while not _has_proc() and _send_signal(-command.pid, 0):
+        time.sleep(_POLL_SECONDS)
+
+
+def _wait_for_sessions(sessions: set[int]) -> None:
+    """
+    Reap processes until no descendant is left in the given sessions.
+
+    Nothing is reaped during a search. A process that forks and exits at that moment is
+    therefore found as a zombie, even if its child is missed.
+
+    :raises ChildProcessError: no descendant is left at all.
+    """
+
+    def is_awaited(pid: int) -> bool:
+        process = _read_process(pid)
+        if process is None or process.session not in sessions:
+            return False
+        # A daemon might never reap its own zombies.
+        return not process.is_zombie or process.parent == os.getpid()
+
+    awaited: list[int] = []
+    while True:
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
+        # A search reads all of /proc, so repeat it only when its results have gone.
+        if not any(map(is_awaited, awaited)):
+            awaited = [*filter(is_awaited, _find_descendants(os.getpid()))]
+            if not awaited:
+                return
         time.sleep(_POLL_SECONDS)
 
 
@@ -172,6 +271,16 @@ def _has_proc() -> bool:
     return os.path.realpath("/proc/self") == f"/proc/{os.getpid()}"
 
 
+def _read_process(pid: int) -> _Process | None:
+    """Parse ``/proc/PID/stat``, or return None if the process is gone."""
+    with suppress(OSError, ValueError), open(f"/proc/{pid}/stat", "rb") as file:
+        before, _, after = file.read().rpartition(b")")
+        state, parent, group, session, *_ = after.split()
+        name = before.partition(b"(")[2].decode(errors="replace")
+        return _Process(name, state == b"Z", int(parent), int(group), int(session))
+    return None
+
+
 def _find_descendants(root: int, known: int = 0) -> dict[int, int]:
     """
     Map the ID of each descendant of a process to its process group.
@@ -184,10 +293,9 @@ def _find_descendants(root: int, known: int = 0) -> dict[int, int]:
         except ProcessLookupError:
             return {known: known}
     children: defaultdict[int, dict[int, int]] = defaultdict(dict)
-    for name in filter(str.isdecimal, os.listdir("/proc")):
-        with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
-            _, parent, group, *_ = file.read().rpartition(b")")[2].split()
-            children[int(parent)][int(name)] = int(group)
+    for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
+        if (process := _read_process(pid)) is not None:
+            children[process.parent][pid] = process.group
     groups: dict[int, int] = {}
     pending = [root]
     while pending:

@@ -40,15 +40,16 @@ def kvctl(member):
 def lock(member):
     """Return a function that starts ``kvctl lock`` without a terminal."""
 
-    def start(*words):
+    def start(*words, variables=os.environ, **options):
         process = subprocess.Popen(
             [sys.executable, "-m", "kvd.cli.kvctl", *LONG_TIMEOUTS, "lock", *words],
-            env=os.environ | {"KVCTL_ENDPOINTS": member.url},
+            env={**variables} | {"KVCTL_ENDPOINTS": member.url},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
             start_new_session=True,
+            **options,
         )
         stack.enter_context(process)
         stack.callback(process.kill)
@@ -179,13 +180,47 @@ def test_descendant_in_another_process_group_does_not_outlive_the_lock(
     assert finish(holder)[0] == status
 
 
-def test_lock_is_held_until_a_background_process_has_finished(lock, kvctl):
-    work = "sleep 0.5; echo; read _; echo finished"
-    holder = lock("/k", "sh", "-c", f"setsid --fork sh -c '{work}'; exit 7")
-    holder.stdout.readline()
-    assert len(keys(kvctl, "/k/")) == 1
-    assert finish(holder)[:2] == (7, "finished\n")
-    assert keys(kvctl, "/k/") == []
+@pytest.mark.parametrize("wrapper", ["", "timeout 600"])
+def test_lock_is_held_for_a_background_process_but_not_for_a_daemon(
+    lock, kvctl, wrapper
+):
+    daemon = "setsid --fork sh -c 'echo $$; exec sleep 600 >&- 2>&-'"
+    # The work continues only after the command has exited.
+    work = "while kill -0 $1 2>&-; do sleep 0.3; done; echo; read _ <&3; echo finished"
+    script = f"{daemon} | cat; exec 3<&0; {wrapper} sh -c '{work}' sh $$ & exit 7"
+    holder = lock("/k", "sh", "-c", script)
+    pid = int(holder.stdout.readline())
+    try:
+        holder.stdout.readline()
+        assert len(keys(kvctl, "/k/")) == 1
+        status, out, err = finish(holder)
+        assert (status, out, keys(kvctl, "/k/")) == (7, "finished\n", [])
+        assert err.endswith(f"kvctl: leaving daemons running: sleep ({pid})\n")
+    finally:
+        os.kill(pid, signal.SIGKILL)  # This fails if the daemon has not survived.
+
+
+def test_zombie_of_a_daemon_does_not_keep_the_lock(lock):
+    daemon = "import os, time; os.fork() or os._exit(0); os.setsid(); time.sleep(600)"
+    script = f"{sys.executable} -c '{daemon}' >/dev/null 2>&1 & echo $!"
+    status, out, _ = finish(lock("/m", "sh", "-c", script))
+    os.kill(int(out), signal.SIGKILL)
+    assert status == 0
+
+
+@pytest.mark.parametrize("locale", [{}, {"LC_CTYPE": "C"}, {"LC_CTYPE": "C.UTF-8"}])
+def test_command_gets_exactly_the_callers_environment(lock, member, locale):
+    variables = {"PYTHONPATH": os.environ.get("PYTHONPATH", ""), **locale}
+    _, out, _ = finish(lock("/n", "/usr/bin/env", variables=variables))
+    found = dict(line.split("=", 1) for line in out.splitlines())
+    del found["ETCD_LOCK_KEY"], found["ETCD_LOCK_REV"]
+    assert found == variables | {"KVCTL_ENDPOINTS": member.url}
+
+
+def test_command_gets_exactly_the_callers_descriptors(lock):
+    with open(os.devnull, "rb") as file:
+        holder = lock("/o", "sh", "-c", "ls /proc/$$/fd; :", pass_fds=[file.fileno()])
+        assert {*map(int, finish(holder)[1].split())} == {0, 1, 2, file.fileno()}
 
 
 def test_command_gets_the_input_that_follows_the_password(lock):

@@ -8,6 +8,7 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
+from kvd.base.process_tree import with_inherited_locale
 from kvd.cli.kvctl.apis.v2_keys import (
     KeysResponse,
     key_request_path,
@@ -122,7 +123,10 @@ def _spawn_command(
     }
     try:
         return subprocess.Popen(  # noqa: S603 -- the user's own command
-            command, stdin=subprocess.DEVNULL, env={**context.environ, **about}
+            command,
+            stdin=subprocess.DEVNULL,
+            env=with_inherited_locale({**context.environ, **about}),
+            close_fds=False,
         )
     except OSError as error:
         raise CommandError(f"cannot run {command[0]}: {error_text(error)}") from None

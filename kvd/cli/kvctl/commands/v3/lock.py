@@ -2,7 +2,8 @@
 ``kvctl lock``: runs a command while holding a distributed lock.
 
 Neither the command nor any of its descendants may outlive the lock. kvctl stops them if
-the lock is lost, and a guard process kills them if kvctl itself dies.
+the lock is lost, and a guard process kills them if kvctl itself dies. The exception is
+a daemon, such as gpg-agent, of a command that has exited by itself.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final, NoReturn
 
+from kvd.base.gocompat.strings import printable
 from kvd.base.process_tree import STOP_SIGNALS, ProcessTree, start_process_tree
 from kvd.cli.kvctl.apis.endpoints import tls_files
 from kvd.cli.kvctl.apis.gateway import as_bytes, connect_gateway, prefix_range_end
@@ -105,7 +107,7 @@ def _acquire(context: Context, name: str, ttl: int) -> Held:
 
 def _run_command(context: Context, held: Held, ttl: int) -> int:
     """
-    Run the command until its last descendant exits or the lock is lost.
+    Run the command until its work is done or the lock is lost.
 
     :return: the exit status of the command itself.
     :raises CommandError: if the command cannot be started.
@@ -137,7 +139,7 @@ def _wait_for_exit(
     context: Context, tree: ProcessTree, held: Held, received: list[int]
 ) -> bool:
     """
-    Forward signals until all processes exit. Return False if they must be stopped.
+    Forward signals until the work is done. Return False if it must be stopped.
 
     :param received: the list to which the signal handlers append.
     """
@@ -153,9 +155,17 @@ def _wait_for_exit(
         # A signal ends a shell at once. Its descendants get a TTL to clean up.
         if not held.is_held or (is_signaled and seconds >= context.int_flag("ttl")):
             return False
-        if seconds >= _NOTICE_SECONDS and not (is_signaled or has_warned):
-            has_warned = True
-            context.warn("kvctl: waiting for the command's background processes")
+        if is_signaled:
+            continue
+        if tree.has_only_daemons:
+            daemons = printable(tree.describe())
+            tree.release()
+            if daemons:
+                context.warn(f"kvctl: leaving daemons running: {daemons}")
+            break
+        if seconds >= _NOTICE_SECONDS and not has_warned:
+            has_warned, names = True, printable(tree.describe())
+            context.warn(f"kvctl: waiting for background processes: {names}")
     return True
 
 

@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Final
 
 from kvd.base.gocompat.strings import quote
+from kvd.base.process_tree import with_inherited_locale
 from kvd.cli.kvctl.apis.gateway import (
     Message,
     as_bytes,
@@ -101,7 +102,10 @@ def _run_for_events(context: Context, response: Message) -> None:
         }
         try:
             status = subprocess.call(  # noqa: S603 -- the user's own command
-                command, stdin=subprocess.DEVNULL, env={**context.environ, **about}
+                command,
+                stdin=subprocess.DEVNULL,
+                env=with_inherited_locale({**context.environ, **about}),
+                close_fds=False,
             )
         except OSError as error:
             problem = f"cannot run {command[0]}: {error_text(error)}"

@@ -5,6 +5,7 @@ Tests for watch, lease keep-alive and guarded put when the gateway drops connect
 from __future__ import annotations
 
 import json
+import os
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread
 
@@ -111,6 +112,18 @@ def test_watch_runs_a_command_for_each_event_until_it_fails(gateway, capfd):
     assert gateway.sent[0]["create_request"]["range_end"] == ""
     assert capfd.readouterr().out == '7 "PUT" "a" "1"\n7 "DELETE" "a" ""\n'
     assert (status, err) == (1, "Error: sh exited with status 1\n")
+
+
+def test_command_of_a_watch_inherits_descriptors_but_not_pythons_locale(gateway, capfd):
+    gateway.lines = [[{"created": True}, put_event(7)]]
+    with open(os.devnull, "rb") as file:
+        os.set_inheritable(file.fileno(), True)
+        script = f"test -e /dev/fd/{file.fileno()} && echo open $LC_CTYPE; false"
+        endpoint = f"127.0.0.1:{gateway.server_port}"
+        words = ("--endpoints", endpoint, "watch", "a", "--", "sh", "-c", script)
+        run_kvctl(*words, environ={"KVCTL_API": "3", "LC_CTYPE": "set-by-python"})
+    out = capfd.readouterr().out
+    assert (out.startswith("open"), "set-by-python" in out) == (True, False)
 
 
 def test_keep_alive_renews_lease_until_it_expires(gateway):
