@@ -259,6 +259,22 @@ class TestChanges:
         for name in ("Edit", "Delete", "New key"):
             expect(opened.page.get_by_role("button", name=name)).to_have_count(0)
 
+    @pytest.mark.parametrize(
+        ("old", "new", "warnings"),
+        [('{"a": 1}', '{"a": 1,}', 1), ('{"a": 1}', "null", 0), ("{a", "{b", 0)],
+    )
+    def test_review_warns_if_valid_json_becomes_invalid(
+        self, member, open_key, old, new, warnings
+    ):
+        put(member, "/json", old)
+        opened, shown = open_key("/json")
+        allow_changes(opened.page)
+        shown.get_by_role("button", name="Edit").click()
+        shown.get_by_label("Value").fill(new)
+        shown.get_by_role("button", name="Review").click()
+        expect(shown.get_by_role("button", name="Save")).to_be_visible()
+        expect(shown.get_by_text("the new one is not")).to_have_count(warnings)
+
     def test_key_edit_shows_a_review_step_keeps_the_ttl_and_can_be_reverted(
         self, member, open_key
     ):

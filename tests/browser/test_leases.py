@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64encode
+from contextlib import ExitStack
 
 import pytest
 from playwright.sync_api import expect
 
+from kvd.client.sync import Client
 from tests.browser.data import put_v3, write
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
@@ -15,7 +18,7 @@ from tests.conformance.programs import LONG_TIMEOUTS
 
 @pytest.fixture(scope="module")
 def member(make_members):
-    return make_members(1, **{"enable-v2": False, "bcrypt-cost": 4})[0]
+    return make_members(1, **{"enable-v2": False, "bcrypt-cost": 4, "ui": "edit"})[0]
 
 
 def kvctl(member, line):
@@ -47,6 +50,61 @@ def test_leases_screen_shows_a_lock_passing_to_its_waiter(visit, member):
     page.get_by_label("Filter by key or lease ID").fill("report")
     cells.nth(1).get_by_role("link").click()
     expect(page.locator("#keys .lines")).to_have_text("<b>host-2</b>")
+
+
+@pytest.mark.parametrize(
+    ("prefixes", "holding"),
+    [
+        (["slot-2-"] * 3, 2),
+        (["slot-3-", "slot-2-"], 1),
+        (["read-", "read-", "", "read-"], 2),
+        (["", "read-"], 1),
+        (["read-"] * 7 + [""] * 6, 7),
+    ],
+)
+def test_shared_lock_shows_the_holders_that_the_client_reports(
+    visit, member, prefixes, holding
+):
+    with Client(member.url) as client, ExitStack() as leases:
+        for number, prefix in enumerate(prefixes):
+            lease = leases.enter_context(client.lease(ttl=900))
+            client.put(f"/shared/{prefix}{lease.id:x}", f"host-{number}", lease=lease)
+        names = [contender.name for contender in client.contenders("/shared")]
+        assert sum(it.is_holder for it in client.contenders("/shared")) == holding
+        page = visit(member.url, "#/leases").page
+        row = page.get_by_role("region", name="Locks").get_by_role("row")
+        cells = row.filter(has_text="/shared").get_by_role("cell")
+        expect(cells.nth(3)).to_have_text(str(len(names) - holding))
+        for column, shown in (1, names[:holding]), (2, names[holding:]):
+            text = cells.nth(column).inner_text()
+            assert re.findall(r"host-\d+", text) == shown[:5]
+            assert ("more" in text) == (len(shown) > 5)
+
+
+def test_leases_screen_and_edit_switch_fit_a_phone(visit, member):
+    page = visit(member.url, "#/leases", viewport={"width": 390, "height": 740}).page
+    for name in "Locks", "Leases":
+        table = page.get_by_role("region", name=name)
+        expect(table).to_contain_text("a2")
+        assert table.evaluate("(it) => it.scrollWidth <= it.clientWidth")
+    switch = page.get_by_role("button", name="Read-only").bounding_box()
+    assert switch["y"] < page.locator(".find").bounding_box()["y"] + 10
+
+
+@pytest.mark.parametrize("place", [".tree .ttl", ".facts"])
+def test_ttl_of_a_renewed_key_does_not_count_down_to_zero(visit, member, place):
+    with Client(member.url) as client, client.lease(ttl=3600) as lease:
+        client.put("renewed", "", lease=lease)
+        page = visit(member.url).page
+        page.clock.install()
+        page.goto(f"{member.url}/ui/#/v3/renewed")
+        page.reload()
+        shown = page.locator(place).filter(has_text=re.compile("min"))
+        expect(shown.last).to_contain_text(re.compile("(5[5-9]|60) min"))
+        # To the page, the lease then looks as if it had been renewed.
+        with page.expect_response("**/lease/timetolive"):
+            page.clock.fast_forward("30:00")
+        expect(shown.last).to_contain_text(re.compile("(5[5-9]|60) min"))
 
 
 def test_signing_in_as_a_v3_user_opens_the_list_of_v3_keys(visit, member):

@@ -15,7 +15,7 @@ LINKS = {
     "#/v3/web/": "title",
     "#/cluster": "m1",
     "#/events?root=v2": "Our orders",
-    "#/leases": "Locks and elections",
+    "#/leases": "Locks, semaphores and elections",
     "#/clients": "Heaviest clients",
 }
 

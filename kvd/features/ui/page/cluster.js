@@ -269,7 +269,7 @@ export function Table({ label, words, names, rows }) {
   return html`<div class="wide-table scroll" tabindex="0" role="region" aria-label=${label}>
     <table class="table">
       <thead><tr>${names.map((name, at) => html`<th class=${look(at)}>${name}</th>`)}</tr></thead>
-      <tbody>${rows.map((row) => html`<tr>${row.map((cell, at) => html`<td class=${look(at)}>${cell}</td>`)}</tr>`)}</tbody>
+      <tbody>${rows.map((row) => html`<tr>${row.map((cell, at) => html`<td class=${look(at)} data-name=${typeof names[at] === "string" ? names[at] : null}>${cell}</td>`)}</tr>`)}</tbody>
     </table>
   </div>`;
 }

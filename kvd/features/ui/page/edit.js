@@ -6,7 +6,7 @@ import { format, topOf } from "./format.js";
 import { html, useState } from "./parts.js";
 import { send } from "./v2.js";
 import { call, prefixRange, rangeFields } from "./v3.js";
-import { Diff } from "./value.js";
+import { Diff, isJson } from "./value.js";
 
 const CONFLICT = "conflict";
 
@@ -51,6 +51,16 @@ async function remove({ root, path, dir, count, modified, index }) {
 }
 
 const NOT_ALLOWED = "Editing is disabled again. Enable it in the top bar to continue; your draft is kept.";
+const BREAKS_JSON = "The current value is valid JSON, but the new one is not.";
+
+function parses(text) {
+  try {
+    JSON.parse(text);
+    return true;
+  } catch {
+    return false;
+  }
+}
 
 const Button = ({ children, ...rest }) => html`<button type="button" class="button" ...${rest}>${children}</button>`;
 
@@ -126,6 +136,7 @@ export function Editor({ root, path, entry, allowed, reload, done: leave }) {
       ${file
         ? html`<p>${base ? format.bytes(base.size) : "Nothing"} → ${format.bytes(file.size)} of ${file.name}</p>`
         : html`<${Diff} old=${base?.value} now=${stored} around=${3} />`}
+      ${!file && isJson(base?.value ?? "") && !parses(stored) && html`<p class="problem" role="alert">${BREAKS_JSON}</p>`}
       ${ttl !== "" && html`<p>TTL: ${Number(ttl) ? format.duration(Number(ttl)) : "none"}.</p>`}
       ${!allowed && html`<p class="problem">${NOT_ALLOWED}</p>`}
       <p class="tools">${allowed && html`<${Button} onClick=${write}>Save</${Button}>`}<${Button} onClick=${() => setReview(false)}>Back</${Button}></p>

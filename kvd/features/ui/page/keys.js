@@ -5,7 +5,7 @@ import {
 } from "./shell.js";
 import { arrayOf } from "./bytes.js";
 import { drafts, Editor, Remove } from "./edit.js";
-import { DEEP, KeyTree, lifetime, Tree, useLoading, useTree } from "./tree.js";
+import { DEEP, isOutdated, KeyTree, lifetime, Tree, useLoading, useTree } from "./tree.js";
 import { compareLines, describeValue, isJson, linesOf, VIEWS } from "./value.js";
 
 const ROW_PX = 29;
@@ -234,6 +234,10 @@ function commands(root, path, dir) {
 
 function About({ root, path, entry, me, status, reload }) {
   const now = useNow();
+  const isDue = isOutdated(entry, now);
+  useEffect(() => {
+    if (isDue) reload();
+  }, [isDue, entry]);
   const point = root === "v3" ? "revision" : "index";
   const facts = [
     [`Modified ${point}`, format.number(entry.modified)],

@@ -7,26 +7,55 @@ import { binaryOf, previewOf, textOf } from "./bytes.js";
 import { follow, format, html, link, registerScreen, useEffect, useNow, useRef, useState } from "./shell.js";
 import { Table } from "./cluster.js";
 import { Waiting } from "./keys.js";
-import { lifetime } from "./tree.js";
+import { isOutdated, lifetime } from "./tree.js";
 import { call, leaseId, leaseTimes, prefixRange, range, scan } from "./v3.js";
 
 const ROWS_MAX = 100;
 const KEYS_SHOWN = 3;
-const WAITERS_SHOWN = 5;
+const CONTENDERS_SHOWN = 5;
 const TICK_MS = 250;
 const REFRESH_MS = 5000;
 
 // A lock or election named NAME is a queue of keys NAME/LEASE, each attached to the lease with that
-// hexadecimal ID. The oldest key holds the lock.
-const lockOf = (path, lease) => (path.endsWith(`/${leaseId(lease)}`) ? path.replace(/\/[^/]*$/, "") : null);
+// hexadecimal ID. A reader's key is NAME/read-LEASE, and a semaphore's is NAME/slot-LIMIT-LEASE.
+const GROUP = /^(?:read-|slot-([1-9]\d{0,18})-)/;
+
+// The contenders that can hold a lock together, as in `Group` of kvd/client/recipes/lock.py.
+function groupOf(name) {
+  const [prefix, slots] = name.match(GROUP) ?? ["", 1];
+  return { prefix, limit: Number(slots ?? Infinity) };
+}
+
+function lockOf(path, lease) {
+  const slash = path.lastIndexOf("/");
+  return slash >= 0 && path.slice(slash + 1).replace(GROUP, "") === leaseId(lease) ? path.slice(0, slash) : null;
+}
+
+// A contender holds the lock if all older keys belong to its group, and are fewer than its limit.
+function countHolders(queue) {
+  const first = queue.findIndex(({ prefix, limit }, older) => prefix !== queue[0].prefix || older >= limit);
+  return first < 0 ? queue.length : first;
+}
 
 // Returns null if the user may not read the whole queue.
 async function readLock(name) {
-  const oldest = { sort_target: "CREATE", sort_order: "ASCEND", limit: 1 + WAITERS_SHOWN };
+  const path = binaryOf(`${name}/`);
   try {
-    const { kvs, count } = await range(prefixRange(binaryOf(`${name}/`)), oldest);
-    const queue = kvs.map(({ key, lease, created, binary }) => ({ key: textOf(key), lease: leaseId(lease ?? 0), revision: created, value: previewOf(binary).value }));
-    return count ? { name, count, queue } : null;
+    // Read more keys until they include the first waiters.
+    for (let limit = 1 + CONTENDERS_SHOWN; ; limit *= 8) {
+      const { kvs, count, more } = await range(prefixRange(path), { sort_target: "CREATE", sort_order: "ASCEND", limit });
+      const queue = kvs.map(({ key, lease, created, binary }) => ({
+        key: textOf(key),
+        lease: leaseId(lease ?? 0),
+        revision: created,
+        value: previewOf(binary).value,
+        ...groupOf(key.slice(path.length)),
+      }));
+      const holding = countHolders(queue);
+      if (more && queue.length < holding + CONTENDERS_SHOWN) continue;
+      const [holders, waiters] = [queue.slice(0, holding), queue.slice(holding)].map((part) => part.slice(0, CONTENDERS_SHOWN));
+      return count ? { name, holders, holding, waiters, waiting: count - holding } : null;
+    }
   } catch (error) {
     if (error.code !== "forbidden") throw error;
     return null;
@@ -50,6 +79,11 @@ class LeaseIndex {
     if (lease) this.leaseOfKey.set(path, lease);
     else this.leaseOfKey.delete(path);
     if (!lease) this.listedAt = 0;
+  }
+
+  get isDue() {
+    const now = Date.now();
+    return this.changed || now - this.listedAt > REFRESH_MS || [...this.times.values()].some((times) => isOutdated(times, now));
   }
 
   // Only the Lease service knows the leases that have no keys.
@@ -82,7 +116,7 @@ class LeaseIndex {
     await forEachLimited(locked, async (name) => locks.set(name, await (this.locks.get(name) ?? this.locks.set(name, readLock(name)).get(name))));
     await forEachLimited(shown, async ({ lease }) => {
       const known = this.times.get(lease);
-      times.set(lease, Date.now() - known?.at < REFRESH_MS ? known : await leaseTimes(lease));
+      times.set(lease, Date.now() - known?.at < REFRESH_MS && !isOutdated(known, Date.now()) ? known : await leaseTimes(lease));
     });
     this.times = times;
     return {
@@ -114,7 +148,7 @@ function useLeases(match, me) {
       const stop = follow("v3", "", { recursive: true, after, previous: false }, { changes, missed: () => (missed = true) });
       try {
         for (; !missed && !closed.signal.aborted; await sleep(TICK_MS)) {
-          const isDue = index.changed || matched !== wanted.current || Date.now() - index.listedAt > REFRESH_MS;
+          const isDue = index.isDue || matched !== wanted.current;
           if (isDue && !document.hidden) setState({ found: await index.describe((matched = wanted.current), mayList) });
         }
       } finally {
@@ -133,17 +167,16 @@ function useLeases(match, me) {
 
 const keyLink = (key, text = key) => html`<a class="mono" href=${link.keys("v3", key)}>${text}</a>`;
 const rest = (count) => count > 0 && html`<div class="dim">and ${format.number(count)} more</div>`;
-const contender = ({ key, lease, value }) => html`<div>${keyLink(key, lease)} <span class="dim">${value}</span></div>`;
+const roleOf = ({ prefix, limit }) => prefix && html`<span class="tag">${limit === Infinity ? "reader" : `limit ${format.number(limit)}`}</span> `;
+const contender = (one) => html`<div>${keyLink(one.key, one.lease)} ${roleOf(one)}<span class="dim">${one.value}</span></div>`;
 
-function lockRow({ name, count, queue: [holder, ...waiters] }) {
-  return [
-    keyLink(`${name}/`, name),
-    contender(holder),
-    [waiters.map(contender), rest(count - 1 - waiters.length)],
-    format.number(count - 1),
-    format.number(holder.revision),
-  ];
-}
+const lockRow = ({ name, holders, holding, waiters, waiting }) => [
+  keyLink(`${name}/`, name),
+  [holders.map(contender), rest(holding - holders.length)],
+  [waiters.map(contender), rest(waiting - waiters.length)],
+  format.number(waiting),
+  holders.map(({ revision }) => html`<div>${format.number(revision)}</div>`),
+];
 
 const leaseRow = ({ id, keys, count, ttl, granted, at }) => [
   html`<span class="mono">${id}</span>`,
@@ -155,9 +188,9 @@ const leaseRow = ({ id, keys, count, ttl, granted, at }) => [
 function Lists({ leases, locks, count, more }) {
   useNow();
   const none = html`<p class="dim">None.</p>`;
-  return html`<h2>Locks and elections</h2>
+  return html`<h2>Locks, semaphores and elections</h2>
     ${locks.length
-      ? html`<${Table} label="Locks" words=${3} names=${["Name", "Holder", "Next in line", "Waiters", "Fencing token"]} rows=${locks.map(lockRow)} />`
+      ? html`<${Table} label="Locks" words=${3} names=${["Name", "Holders", "Next in line", "Waiters", "Fencing token"]} rows=${locks.map(lockRow)} />`
       : none}
     <h2>Leases</h2>
     ${leases.length

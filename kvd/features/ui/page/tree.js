@@ -1,6 +1,7 @@
 // The key tree: a cache of paginated directory listings, and its rows.
 import { forEachLimited } from "./api.js";
 import { childOf, format, go, html, Icon, link, parentOf, stores, topOf, useEffect, useKeys, useLayoutEffect, useNow, useState, useWindow } from "./shell.js";
+import { leaseTimes } from "./v3.js";
 
 export const DEEP = 100; // A key may have half a million levels.
 const UNFOLDED_ROWS = 24;
@@ -143,13 +144,19 @@ export class KeyTree {
     }
   }
 
-  // Reload entries whose TTL has expired.
-  refresh({ entry }) {
+  // Fetch an entry's TTL again, or reload its directory if it has no lease that is still alive.
+  async refresh(entry) {
+    if (entry.lease && entry.ttl > 0) {
+      if (Date.now() < entry.retryAt) return;
+      entry.retryAt = Date.now() + 1000;
+      Object.assign(entry, await leaseTimes(entry.lease));
+      this.changed();
+      return;
+    }
     const directory = this.directory(entry.root, parentOf(entry.root, entry.path));
     if (Date.now() < directory.staleAt) return;
-    // A lease may have been renewed without a change to the key.
-    Object.assign(entry, { detailed: false, ttl: null });
-    this.load(directory, entry.root === "v3" ? entry.sort : "");
+    if (entry.lease) Object.assign(entry, { detailed: false, ttl: null });
+    this.load(directory, entry.lease ? entry.sort : "");
   }
 }
 
@@ -163,13 +170,16 @@ const remaining = ({ ttl, at }, now) => ttl - (now - at) / 1000;
 export const lifetime = (entry, now) =>
   entry.ttl == null ? "" : format.duration(Math.max(0, Math.round(remaining(entry, now))));
 
-// Load the rows that become visible, and reload expired ones.
+// No watch reports a renewal, so a countdown is trusted only for a quarter of its time.
+export const isOutdated = ({ ttl, at }, now) => ttl != null && (now - at) / 1000 > Math.max(1, ttl / 4);
+
+// Load the rows that become visible, and keep their TTLs current.
 export function useLoading(tree, rows, now) {
   useEffect(() => {
     for (const row of rows) {
       // Effects run late, so the page that this row stands for may have arrived already.
       if (row.directory) row.next === row.directory.next && tree.load(row.directory, row.next);
-      else if (row.entry.ttl != null && remaining(row.entry, now) < -1) tree.refresh(row);
+      else if (isOutdated(row.entry, now)) tree.refresh(row.entry);
     }
     tree.loadDetails(rows.map(({ entry }) => entry).filter(Boolean));
   });

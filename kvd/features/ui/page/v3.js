@@ -149,7 +149,7 @@ export async function leaseTimes(lease) {
 async function details({ path, dir }) {
   if (dir) return { count: (await countKeys(binaryOf(path))).count };
   const [kv] = (await range(keyRange(binaryOf(path)))).kvs;
-  return kv ? { ...previewOf(kv.binary), ...(kv.lease && (await leaseTimes(kv.lease))) } : {};
+  return kv ? { ...previewOf(kv.binary), lease: kv.lease, ...(kv.lease && (await leaseTimes(kv.lease))) } : {};
 }
 
 async function entry(path, { quorum }) {
