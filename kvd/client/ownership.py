@@ -261,10 +261,12 @@ class Held(Ownership):
         :meta private:
         """
         removal: Waiters[None] = Waiters()
+        # If the renewal referred to this object, its finalizer would keep both forever.
+        loss = self._loss
 
         def on_close() -> None:
             retries.with_release_deadline(removal.add())
-            self.end("the client was closed")
+            loss.record("the client was closed")
 
         def on_removed() -> None:
             unregister()

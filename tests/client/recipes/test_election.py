@@ -1,5 +1,8 @@
 """Tests campaigning in an ``Election``, and observing its leaders."""
 
+import gc
+import weakref
+
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
@@ -118,6 +121,15 @@ def test_lead_resigns_if_its_work_cannot_be_called(run, election, store):
 def test_lead_accepts_work_that_returns_a_deferred(run, election, store):
     assert run(election.lead("ann", lambda _: election.leader())).name == "ann"
     assert store.values("/elect/") == {}
+
+
+def test_lead_keeps_no_finished_leadership_in_memory(run, election):
+    async def work(held):
+        return weakref.ref(held)
+
+    reference = run(election.lead("ann", work))
+    gc.collect()
+    assert reference() is None
 
 
 def test_canceling_during_cleanup_after_lost_leadership_does_not_campaign_again(
