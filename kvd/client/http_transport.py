@@ -31,6 +31,7 @@ from kvd.net.client_core import (
     classify_response,
     credential_headers,
     is_basic_challenge,
+    is_foreign,
     needs_leader,
     parse_endpoint,
 )
@@ -272,18 +273,21 @@ class HttpTransport:
         start_seconds = clock.seconds()
         request.on_wait(pending)
         response = await classify_failures(pending, clock, seconds)
-        if request.read_body is not None and response.code == 200:
+        fields = _response_headers_as_dict(response)
+        is_accepted = response.code == 200 and not is_foreign(
+            request.target, response.code, fields, b""
+        )
+        if request.read_body is not None and is_accepted:
             reading = request.read_body(response)
         else:
             reading = collect_body(response, bytes_max=self._limits.body_bytes_max)
-        fields = _response_headers_as_dict(response)
         if request.wants_body is not None and not request.wants_body(fields):
             reading.addErrback(lambda _: None).cancel()
             return RawResponse(endpoint, response.code, fields, b"")
         # Apply no timeout to the body of a long poll or a stream, which can stay open
         # indefinitely. If a streaming request was rejected, its error body does get the
         # timeout.
-        is_endless = request.long_poll and (response.code == 200)
+        is_endless = request.long_poll and is_accepted
         request.on_wait(reading)
         body = await classify_failures(
             reading,

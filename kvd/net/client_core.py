@@ -313,7 +313,9 @@ def is_foreign(
     :param headers: the response's headers by lowercase name.
     """
     if status < 300:
-        return headers.get("content-type", "").startswith("text/html")
+        # Only the v3 API always responds with JSON.
+        kind = "text/" if target.startswith("/v3/") else "text/html"
+        return headers.get("content-type", "").startswith(kind)
     if status >= 400 and status not in _WRONG_ADDRESS_STATUSES:
         return False
     if target.startswith("/v3/"):

@@ -182,6 +182,8 @@ class GatewayClient:
                     request.response_seconds, rejected=request.authorization
                 )
                 raise NoResponse([Attempt(endpoint, str(problem))]) from None
+            if http_response.status == 200:
+                raise BadResponse(endpoint, "the response is not a v3 API stream")
             raise parse_error_response(http_response)
 
         request = _build_request(method, message, long_poll=True, idempotent=True)

@@ -187,6 +187,32 @@ def test_watch_fails_over_to_another_member(gateway, failure):
     assert summarize(change) == (5, "/d/a")
 
 
+def serve_page(gateway, kind):
+    page = FakeResponse(200, {"Content-Type": kind})
+    gateway.last.outcome.callback(page)
+    page.send_chunk(b"Welcome\n")
+    page.end()
+
+
+@pytest.mark.parametrize("kind", ["text/html", "text/plain"])
+def test_watch_passes_over_a_site_that_serves_its_page_at_every_path(gateway, kind):
+    change = gateway.client().watch(KEYS, after=4).next()
+    serve_page(gateway, kind)
+    gateway.clock.advance(0.05)
+    assert gateway.last.endpoint == B
+    open_stream(gateway).send_chunk(line(5, put("/d/a", 5)))
+    assert summarize(change) == (5, "/d/a")
+
+
+def test_watch_fails_if_every_endpoint_serves_a_page(gateway):
+    change = gateway.client().watch(KEYS, after=4).next()
+    for _ in A, B, C:
+        serve_page(gateway, "text/html")
+        gateway.clock.advance(1)
+    with pytest.raises(BadResponse):
+        result(change)
+
+
 def test_progress_notification_advances_an_idle_watch(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     watch.next()
