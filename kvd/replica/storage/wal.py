@@ -31,6 +31,7 @@ from kvd.replica.storage.log_state import LogState
 from kvd.replica.storage.records import (
     EMPTY_SAVE,
     RANDOM_BYTES,
+    RECORD_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
     RaftStateRecord,
     RecordType,
@@ -116,6 +117,9 @@ class Wal:
         self._salt = 0
         self._chain = 0
         self._released_index = 0
+        # The offsets and headers of the records in this segment that the next check
+        # reads back: the last one that was checked (or else the first), and the newest.
+        self._headers: list[tuple[int, bytes]] = []
         # The WAL segment and offset at which the last non-empty record ends.
         # write_sync_marker records on disk that the WAL is fsynced up to this position.
         self._saved_sequence = 0
@@ -303,15 +307,14 @@ class Wal:
 
     def find_lost_segment(self, snapshot_index: int) -> tuple[str, int] | None:
         """
-        Find a segment that recovery needs, but that was deleted or truncated.
+        Find a segment that recovery needs, but was deleted, truncated or replaced.
 
         If that is the current segment, the WAL continues in a new one.
 
         :returns: its path, and the index from which a snapshot makes it obsolete.
         """
         path = self._segments[-1].path
-        allocated = 0 if self._allocated_end == _UNALLOCATED else self._allocated_end
-        if not self._steps and file_size(self._disk, path) < max(self._size, allocated):
+        if not self._steps and not self._is_current_segment_intact(path):
             self.cut()
             return path, self.state.last_index
         for segment, following in pairwise(self._segments):
@@ -320,6 +323,19 @@ class Wal:
             if is_needed and file_size(self._disk, segment.path) < segment.size:
                 return segment.path, last
         return None
+
+    def _is_current_segment_intact(self, path: str) -> bool:
+        # The size is not enough. A write after a truncation restores it and leaves a
+        # hole, and a copy that has replaced the file includes the preallocated space.
+        headers, self._headers = self._headers, self._headers[-1:]
+        allocated = 0 if self._allocated_end == _UNALLOCATED else self._allocated_end
+        try:
+            return self._disk.size(path) >= max(self._size, allocated) and all(
+                self._disk.read(path, offset, len(header)) == header
+                for offset, header in headers
+            )
+        except OSError:
+            return False
 
     def allow_purge_through(self, index: int) -> None:
         """
@@ -392,6 +408,7 @@ class Wal:
         self.slowest_sync.observe(seconds)
         self.written_bytes += len(data)
         self._chain = chain
+        self._headers = [*self._headers[:1], (self._size, data[:RECORD_HEADER_BYTES])]
         self._size += len(data)
 
     def _append(self, file: AppendFile, data: bytes, ahead_bytes: int) -> None:
@@ -474,6 +491,7 @@ class Wal:
         self._file = self._disk.append_to(segment.path)
         self._size = self._disk.size(segment.path)
         self._salt = self._chain = salt
+        self._headers = []
 
     def _open_file(self) -> AppendFile:
         if self._file is None:

@@ -103,6 +103,40 @@ def test_snapshot_whose_temporary_file_is_deleted_fails_without_harm(storage):
     storage.write_snapshot(meta_at(8))
 
 
+def replace_with_a_copy(disk, path):
+    content = disk.read(path, 0, disk.size(path))
+    disk.remove(path)
+    disk.create(path).append(content)
+
+
+def leave_a_hole(disk, path):
+    """Truncate a file as its writer sees it: the next write restores the size."""
+    data = disk.inode(path).data
+    data[len(data) // 2 :] = bytes(len(data) - len(data) // 2)
+
+
+@pytest.mark.parametrize(
+    ("damage", "ahead_bytes"), [(replace_with_a_copy, 10_000), (leave_a_hole, 0)]
+)
+def test_current_segment_is_lost_although_its_size_is_right(damage, ahead_bytes):
+    storage = StorageFixture(ahead_bytes=ahead_bytes).open()
+    for index in range(1, 9):
+        storage.save(state(commit=index), entries(index, index))
+    assert check_files(storage) == []
+    path = segment(storage, 1)
+    damage(storage.disk, path)
+    storage.save(state(commit=9), entries(9, 9))
+    assert (check_files(storage), check_files(storage)) == ([path], [])
+    storage.write_snapshot(meta_at(storage.persistence.repair_index))
+    assert storage.reopen().recovered.snapshot.index == 9
+
+
+def test_current_segment_that_cannot_be_read_is_lost(storage):
+    current = [path for path in paths(storage, WAL) if path.endswith(".wal")][-1]
+    storage.disk.failing["read"] = OSError(errno.EIO, "I/O error")
+    assert check_files(storage) == [current]
+
+
 @pytest.mark.parametrize("index", [6, 8])
 def test_lost_segment_needs_a_snapshot_beyond_its_entries(storage, index):
     path = segment(storage, index)
