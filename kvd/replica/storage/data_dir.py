@@ -102,6 +102,17 @@ def rename_file(disk: Disk, old: str, new: str) -> None:
         raise storage_error_from(error, old) from error
 
 
+def remove_obsolete_file(disk: Disk, path: str) -> bool:
+    """Delete a file, or return False if a copy-on-write disk is too full for that."""
+    try:
+        disk.remove(path)
+    except OSError as error:
+        if error.errno not in DISK_FULL:
+            raise
+        return False
+    return True
+
+
 def file_size(disk: Disk, path: str) -> int:
     """Return the size of a file, or 0 if it is missing or inaccessible."""
     try:

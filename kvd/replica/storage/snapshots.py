@@ -25,6 +25,7 @@ from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.storage.data_dir import (
     Identity,
     file_size,
+    remove_obsolete_file,
     rename_file,
     storage_error_from,
 )
@@ -468,7 +469,7 @@ class SnapshotDirectory:
 
     def purge(self, *, is_low: bool = False) -> bool:
         """
-        Delete one unneeded snapshot file, and return whether there was one.
+        Delete one unneeded snapshot file, and return whether one was deleted.
 
         :param is_low: disk space is low, so keep only the newest snapshot.
         """
@@ -477,8 +478,10 @@ class SnapshotDirectory:
             return False
         obsolete = [m for m in self._received if m.index <= newest.meta.index]
         if obsolete:
-            self._disk.remove(self._received.pop(obsolete[0]).path)
-            return True
+            is_gone = remove_obsolete_file(self._disk, self._received[obsolete[0]].path)
+            if is_gone:
+                del self._received[obsolete[0]]
+            return is_gone
         keep = self._keep or len(self.files)
         if is_low and self._keep:
             keep = 1
@@ -486,9 +489,11 @@ class SnapshotDirectory:
             keep = min(keep, _USEFUL_SNAPSHOTS)
         replaced = [file for file in self._lost if file.meta.index < newest.meta.index]
         for file in replaced + self.files[:-keep]:
-            if file.path not in self._pinned:
-                self._disk.remove(file.path + _BROKEN_SUFFIX)
-                self._disk.remove(file.path)
+            if (
+                file.path not in self._pinned
+                and remove_obsolete_file(self._disk, file.path + _BROKEN_SUFFIX)
+                and remove_obsolete_file(self._disk, file.path)
+            ):
                 self._disk.sync_directory(self.directory)
                 self._forget(file.path)
                 return True

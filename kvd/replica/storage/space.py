@@ -5,9 +5,9 @@ from __future__ import annotations
 import attrs
 
 from kvd.base.disk import Disk
-from kvd.errors import DiskFull, InsufficientDiskSpace
+from kvd.errors import InsufficientDiskSpace
 from kvd.replica.node.disk_budget import DiskUsage
-from kvd.replica.storage.data_dir import DataDir, storage_error_from
+from kvd.replica.storage.data_dir import DataDir
 from kvd.replica.storage.snapshots import SnapshotDirectory
 from kvd.replica.storage.wal import Wal
 
@@ -94,11 +94,6 @@ class SpaceManager:
         is_short = is_full or usage.data_free_bytes - size < wanted
         is_wal_over = is_wal_full or usage.wal_bytes > usage.wal_budget_bytes
         is_wal_due = is_wal_over or (is_short and usage.is_shared)
-        try:
-            if is_wal_due and wal.purge(usage.newest_index):
-                return True
-            return is_short and self._snapshots.purge(is_low=True)
-        except OSError as error:
-            if not isinstance(storage_error_from(error), DiskFull):
-                raise
-            return False  # On a copy-on-write disk, even a deletion needs space.
+        if is_wal_due and wal.purge(usage.newest_index):
+            return True
+        return is_short and self._snapshots.purge(is_low=True)

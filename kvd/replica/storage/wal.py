@@ -24,6 +24,7 @@ from kvd.replica.storage.data_dir import (
     Identity,
     StorageSettings,
     file_size,
+    remove_obsolete_file,
     rename_file,
     storage_error_from,
 )
@@ -355,8 +356,9 @@ class Wal:
         oldest = self._segments[0]
         if oldest.max_index > (snapshot_index or self._released_index):
             return False
+        if not remove_obsolete_file(self._disk, oldest.path):
+            return False
         self.index.remove_segment(oldest.path)
-        self._disk.remove(oldest.path)
         # Fsync each deletion, or a power failure could leave a gap in the segment
         # sequence, which kvd 27.1.0 and older reject.
         self._disk.sync_directory(self._directory)

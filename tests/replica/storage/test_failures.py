@@ -418,6 +418,22 @@ def test_obsolete_files_that_are_too_costly_to_delete_now_are_deleted_later():
     storage_error_of(machine, machine.persistence.enforce_budget(0))
 
 
+@pytest.mark.parametrize("has_received", [False, True])
+def test_snapshot_and_compaction_succeed_on_a_disk_too_full_to_delete(has_received):
+    machine = started(segment_bytes=1, wals_keep=1, snapshots_keep=1)
+    machine.save(None, entries(4, 4))
+    machine.write_snapshot(meta_at(3))
+    if has_received:
+        machine.write_snapshot(meta_at(4), received=True)
+    machine.disk.failing = {"remove": EDQUOT}
+    machine.write_snapshot(meta_at(4))
+    machine.do(machine.persistence.compact(4))
+    assert machine.do(machine.persistence.read_entries(4, 4)) == list(entries(4, 4))
+    machine.disk.failing = {}
+    machine.do(machine.persistence.compact(4))
+    assert len(machine.disk.list(SNAP)) == len(machine.segments()) == 1
+
+
 @pytest.mark.parametrize("call", ["append", "allocate"])
 def test_start_waits_if_the_disk_is_too_full_to_undo_a_write(call):
     machine = started(ahead_bytes=100)
