@@ -105,6 +105,20 @@ def test_slow_address_still_connects_after_later_ones_have_failed():
     assert isinstance(network.outcomes[0], Protocol)
 
 
+def test_tls_handshake_survives_the_cancellation_of_a_silent_address():
+    network, transport = Network(), StringTransport()
+    CALLERS["v3 discovery"](network, "host")
+    network.advance(ATTEMPT_DELAY_SECONDS)
+    silent, connected = (client[2] for client in network.tcpClients)
+    silent.doStart()
+    connected.doStart()
+    connected.buildProtocol(None).makeConnection(transport)
+    silent.doStop()  # A real reactor does this when it stops connecting.
+    network.advance(0)
+    assert transport.value()
+    assert not transport.disconnecting
+
+
 def test_refused_addresses_are_skipped_at_once_until_none_is_left():
     network = Network()
     network.dial()

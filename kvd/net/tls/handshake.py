@@ -262,6 +262,14 @@ class HandshakeFactory(PendingConnectionFactory):
     connection = Handshake
 
 
+class OutboundHandshakeFactory(HandshakeFactory):
+    """Creates the :class:`Handshake` for whichever address of a host connects first."""
+
+    def doStop(self) -> None:
+        # The attempt at each other address calls this, and must not abort the winner.
+        self.inner.doStop()
+
+
 def _format_address(address: IAddress | None) -> str:
     host = getattr(address, "host", None)
     return f"{host}:{getattr(address, 'port', 0)}" if host is not None else str(address)

@@ -36,6 +36,7 @@ from kvd.net.tls.handshake import (
     HandshakeFactory,
     HandshakePolicy,
     InnerFactory,
+    OutboundHandshakeFactory,
 )
 from kvd.net.tls.material import (
     ReadFile,
@@ -396,7 +397,8 @@ class TlsEndpoint:
             on_failure=on_failure, on_success=deliver_result
         )
         # The cast is needed because mypy cannot match a zope interface to InnerFactory.
-        handshakes = HandshakeFactory(cast(InnerFactory, protocolFactory), rules)
+        inner = cast(InnerFactory, protocolFactory)
+        handshakes = OutboundHandshakeFactory(inner, rules)
         creator: Any = _ConnectionCreator(
             lambda: self._port.outbound_connection(self._host)
         )
