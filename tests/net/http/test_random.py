@@ -126,8 +126,8 @@ def test_parser_finds_the_same_requests_as_h11(make_port, data):
     seen: list[tuple[bytes, bytes]] = []
     route = port.site.route
 
-    def spy(line, fields):
-        path, handler, limit = route(line, fields)
+    def spy(line, fields, client):
+        path, handler, limit = route(line, fields, client)
 
         def handled(request):
             target = line.path + ("?" if line.query else "") + line.query
