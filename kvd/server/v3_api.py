@@ -176,7 +176,9 @@ class V3Api:
 
     def _is_serving(self) -> bool:
         """Return whether load-balancing clients should keep using this member."""
-        is_lagging = bool(describe_lagging_disk(self.context.member))
+        node = self.context.member
+        # If all disks stall, one of them is behind, but the others serve no better.
+        is_lagging = describe_lagging_disk(node) and not node.is_cluster_stalled
         return not (is_lagging or self.availability.is_leaderless())
 
     def _with_audit(self, rpcs: Rpcs) -> Rpcs:

@@ -84,6 +84,20 @@ def test_stall_of_all_disks_leaves_all_members_serving(cluster):
     assert [statuses() for statuses in watches] == [[SERVING]] * 3
 
 
+def test_stall_of_all_disks_does_not_remove_the_member_that_stalled_first(cluster):
+    first = followers(cluster)[0]
+    statuses, client = watch_health(first), cluster.v3_client()
+    first.slow_disk(60)
+    cluster.result_of(client.put("a", "committed without the first member"))
+    for member in cluster.members:
+        member.slow_disk(60)
+    client.put("a", "not committed").addErrback(lambda _: None)
+    cluster.advance(20)
+    node = first._host.parts.node
+    assert node.saved_index < node.commit_index < node.last_index
+    assert statuses() == [SERVING]
+
+
 def test_status_names_a_nearly_full_disk(cluster, monkeypatch):
     member = followers(cluster)[0]
     monkeypatch.setattr(

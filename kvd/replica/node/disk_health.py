@@ -69,7 +69,15 @@ class DiskHealth:
         self._next_snapshot_transfer = 0.0
         self._next_snapshot_warning = 0.0
         self._fit_to_lead_at = 0.0
+        self._commit_index = 0
+        self._committed_at = 0.0  # also when nothing was waiting to be committed
         self.stall: UnavailableReason | None = None
+
+    @property
+    def is_cluster_stalled(self) -> bool:
+        """Whether entries have waited for an election timeout without any commit."""
+        waited_seconds = self._clock.seconds() - self._committed_at
+        return waited_seconds > self._settings.election_timeout_seconds
 
     def tick(self) -> None:
         """Check the free space and the duration of the WAL write in flight."""
@@ -95,7 +103,9 @@ class DiskHealth:
         if self._disk_space.is_dropping_entries and self._raft.is_held_back_by_disk:
             is_stalled = True
         self._set_stalled(is_stalled)
-        now = self._clock.seconds()
+        now, commit = self._clock.seconds(), self._raft.commit
+        if commit != self._commit_index or commit == self._raft.log.last:
+            self._commit_index, self._committed_at = commit, now
         blocks_change = is_overdue and self._driver.change_gate.is_holding
         is_unfit = (
             self._check_snapshot_space(now) or is_low or is_stuck or blocks_change

@@ -323,6 +323,11 @@ class Node:
         return self._disk_health.stall is not None
 
     @property
+    def is_cluster_stalled(self) -> bool:
+        """Whether no quorum is saving entries, as when all disks have stalled."""
+        return self._disk_health.is_cluster_stalled
+
+    @property
     def leader_id(self) -> int:
         """The ID of the leader as known to this member, or 0 if there is none."""
         return self._raft.leader
