@@ -5,11 +5,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from os import SEEK_END
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
-from twisted.internet.error import ConnectionDone
-from twisted.internet.interfaces import IPushProducer
+from twisted.internet.error import ConnectionAborted, ConnectionDone
+from twisted.internet.interfaces import IPushProducer, ITCPTransport
 from twisted.python.failure import Failure
 from twisted.web.resource import IResource, Resource
 from twisted.web.server import NOT_DONE_YET
@@ -186,8 +187,17 @@ class WebRequestResponseWriter:
         self.write_response(plain_error(503, why), b"")
 
     def abort(self) -> None:
-        """Close the connection without finishing the response."""
-        self._request.loseConnection()
+        """Close the connection, or reset the HTTP/2 stream."""
+        request = self._request
+        if request.clientproto != b"HTTP/2":
+            request.loseConnection()
+        elif not self._is_closed:
+            # Closing a stream would pass a truncated response off as complete, and
+            # would keep the request for as long as the client does not read.
+            with suppress(Exception):  # h2 fails if the client has just reset it too.
+                cast(ITCPTransport, request.channel).abortConnection()
+            if not self._is_closed:  # Twisted does not report its own resets.
+                request.connectionLost(Failure(ConnectionAborted()))
 
     # -- IPushProducer -----------------------------------------------------------------
 
@@ -250,9 +260,8 @@ def _convert_web_request(request: Request, client: ClientIdentity) -> CallReques
     if request.clientproto == b"HTTP/2" and request.getHeader(b"host") is None:
         # The member expects a Host header, which HTTP/2 requests may omit.
         fields.append((b"Host", b""))
-    head_bytes = len(request.uri) + sum(
-        _FIELD_BYTES + len(name) + len(value) for name, value in fields
-    )
+    head_bytes = len(request.uri) + _FIELD_BYTES * query.count(b"&")
+    head_bytes += sum(_FIELD_BYTES + len(name) + len(value) for name, value in fields)
     return CallRequest(
         method=request.method,
         target=b"/" + b"/".join(names[prefix_length:]) + mark + query,

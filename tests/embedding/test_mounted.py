@@ -490,9 +490,11 @@ def test_flood_of_watches_stays_within_the_budget_and_spares_other_requests(is_o
         client_memory_bytes=20 * SMALL_BYTES, connections_max=5, is_open=is_open
     )
     ledger = outer.site.admission.ledger
+    outer.site.early = (b"GET /health",)
     for _ in range(100):
         channel, _ = outer.connect()
         channel.dataReceived(_request("/kvd", "GET", "/v2/keys/a?wait=true"))
+    assert ledger.used_bytes <= 2 * ledger.budget_bytes + SMALL_BYTES
     probe, transport = outer.connect()
     probe.dataReceived(_request("/kvd", "GET", "/health"))
     renewal = outer.client().set("/lock", "", ttl=6)
@@ -510,6 +512,32 @@ def test_watch_is_charged_for_the_headers_and_body_that_the_site_keeps():
     head, body = f"Cookie: {'c' * 10_000}\r\n", "b" * 50_000
     channel.dataReceived(_request("/kvd", "GET", "/v2/keys/a?wait=true", head, body))
     assert outer.site.admission.ledger.used_bytes > 80_000
+
+
+def test_watch_is_charged_for_the_query_arguments_that_the_site_parses():
+    outer = MountedMember()
+    query = "".join(f"&{number}=" for number in range(900))
+    assert outer.request_site("GET", "/v2/keys/a?wait=true" + query)[9:12] == b"200"
+    assert outer.site.admission.ledger.used_bytes > 200_000
+
+
+@pytest.mark.parametrize("is_open", [True, False], ids=["serving", "starting"])
+def test_shed_http2_request_is_reset_and_the_host_is_notified(is_open):
+    ended = []
+
+    class Http2Request(Request):
+        def requestReceived(self, command, path, _version):
+            self.channel.abortConnection = self.transport.abortConnection
+            self.notifyFinish().addErrback(ended.append)
+            super().requestReceived(command, path, b"HTTP/2")
+
+    outer = MountedMember(client_memory_bytes=20 * SMALL_BYTES, is_open=is_open)
+    outer.web.requestFactory = Http2Request
+    clients = [outer.connect() for _ in range(30)]
+    for channel, _ in clients:
+        channel.dataReceived(_request("/kvd", "GET", "/v2/keys/a?wait=true"))
+    outer.clock.advance(0)
+    assert sum(transport.aborted for _, transport in clients) == len(ended) >= 10
 
 
 def test_only_requests_from_the_site_are_limited_before_the_member_has_started():

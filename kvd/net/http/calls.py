@@ -209,8 +209,17 @@ class Call:
             self._owns_flow = True
             client.flow = server.track_connection(client)
         self._flow = client.flow
-        if self._request.web_request is not None:
-            self._memory = server.admission.ledger.reserve(self._flow, self._shed)
+        if self._request.web_request is None:
+            return
+        # A site cannot be paused, and may read requests faster than the ledger sheds
+        # them. Probes have some headroom, since they may share a flood's address.
+        ledger = server.admission.ledger
+        budgets = 3 if self.request_line_starts_with(server.early) else 2
+        is_overrun = ledger.used_bytes > budgets * ledger.budget_bytes
+        if is_overrun and self._flow.principal.reserved_bytes:
+            self._shed(True)
+        else:
+            self._memory = ledger.reserve(self._flow, self._shed)
             self._memory.resize(self._mounted_bytes())
 
     def _mounted_bytes(self) -> int:
@@ -219,7 +228,9 @@ class Call:
         return max(_MOUNTED_BYTES + self._request.held_bytes, SMALL_BYTES)
 
     def _shed(self, _is_shed: bool) -> None:
-        if self.has_started:
+        # Over HTTP/2, the site would keep the request until its rejection is read.
+        site_request = self._request.web_request
+        if self.has_started or (site_request and site_request.clientproto == b"HTTP/2"):
             self.abort()
         else:
             self.reject(SHED)
