@@ -137,7 +137,7 @@ class Flow(FairShareNode):
     :ivar transferred_bytes: the data of large requests and responses that its client
         has sent or accepted.
     :ivar apply_seconds: the time it took to apply the flow's latest write.
-    :ivar renewal_streams: its open ``LeaseKeepAlive`` calls.
+    :ivar has_renewed: whether it has made a ``LeaseKeepAlive`` call.
     """
 
     def __init__(self, principal: Principal, address: str = "") -> None:
@@ -156,7 +156,7 @@ class Flow(FairShareNode):
         self.apply_seconds = 0.0
         self.requests = 0
         self.watchers = 0
-        self.renewal_streams = 0
+        self.has_renewed = False
         principal.flows[self] = None
 
     def move_to_principal(self, principal: Principal) -> None:

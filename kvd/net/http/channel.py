@@ -317,6 +317,11 @@ class Http1Connection:
         """Whether the connection has an idle watch or a waiting lock."""
         return self._request is not None and self.is_idle
 
+    @property
+    def is_replaceable(self) -> bool:
+        """Whether it is waiting. Otherwise, a request could cross the close."""
+        return self.is_waiting
+
     # -- Admission control -------------------------------------------------------------
 
     def _cancel_request(self, is_shed: bool) -> None:

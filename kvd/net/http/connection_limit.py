@@ -51,7 +51,7 @@ class ConnectionsByPrincipal:
         Return a connection to close so that a new one can be accepted, or None.
 
         Unauthenticated connections go first, and then those of the largest principal.
-        If no client has more than its share, a connection that only waits makes way.
+        If no client has more than its share, a waiting or idle connection makes way.
         """
         anonymous, reserved = self._anonymous, len(self._owners) // _LOGIN_SHARE + 1
         pool = anonymous if len(anonymous.items) > reserved else self._identified
@@ -65,27 +65,29 @@ class ConnectionsByPrincipal:
             return self._least_active(group)
         # Only a client that has no connection may displace another client's.
         own = self._pool_of(new).groups.get(principal)
-        return _newest_waiting(pool if own is None else own.groups.get(network, own))
+        if own is None:
+            return _newest_waiting(pool)
+        own = own.groups.get(network, own)
+        victim = _newest_waiting(own) or self._least_active(own)
+        return victim if victim.is_replaceable else None
 
     def _pool_of(self, connection: PortConnection) -> FairSet[PortConnection]:
         is_anonymous = connection.flow.principal.is_anonymous
         return self._anonymous if is_anonymous else self._identified
 
-    def _least_active(self, group: FairSet[PortConnection]) -> PortConnection | None:
-        """Prefer a connection that has been idle, and avoid one that is serving."""
-        victim = None
-        for connection in list(islice(group.items, CANDIDATES_MAX)):
-            served = self._responses.get(connection, 0)
-            if connection.is_idle and connection.responses_sent == served:
+    def _least_active(self, group: FairSet[PortConnection]) -> PortConnection:
+        """Prefer a connection that has been idle. Avoid one that renews or serves."""
+        candidates = list(islice(group.items, CANDIDATES_MAX))
+        for connection in candidates:
+            is_quiet = connection.responses_sent == self._responses.get(connection, 0)
+            if connection.is_idle and is_quiet and not connection.flow.has_renewed:
                 return connection
-            if victim is None or (
-                victim.has_request_in_progress
-                and not connection.has_request_in_progress
-            ):
-                victim = connection
             group.items.move_to_end(connection)
             self._responses[connection] = connection.responses_sent
-        return victim
+        return min(
+            candidates,
+            key=lambda it: (it.flow.has_renewed, it.has_request_in_progress),
+        )
 
 
 def _newest_waiting(group: FairSet[PortConnection]) -> PortConnection | None:
@@ -93,10 +95,10 @@ def _newest_waiting(group: FairSet[PortConnection]) -> PortConnection | None:
     Return a connection that has only watches or lock requests, or None.
 
     The new connection may carry a health check or a renewal, for example from a load
-    balancer. Choosing the newest leaves the established watches alone.
+    balancer. Choosing the newest spares the established watches, except in a burst.
     """
     for connection in list(islice(reversed(group.items), CANDIDATES_MAX)):
-        if connection.is_waiting and not connection.flow.renewal_streams:
+        if connection.is_waiting and not connection.flow.has_renewed:
             return connection
         group.items.move_to_end(connection, last=False)
     return None

@@ -36,6 +36,10 @@ class PortConnection(Protocol):
     def is_waiting(self) -> bool:
         """Whether the connection has requests, which all wait for an event."""
 
+    @property
+    def is_replaceable(self) -> bool:
+        """Whether closing the connection gracefully interrupts nothing but waiting."""
+
     def resume(self) -> None:
         """Process buffered requests, now that the server has started serving."""
 

@@ -321,6 +321,11 @@ class Http2Connection:
         """Whether there are streams, which are all waiting for an event."""
         return bool(self._layer.streams) and self.is_idle
 
+    @property
+    def is_replaceable(self) -> bool:
+        """Whether it is idle after a request. A new one may be a health check's."""
+        return self.is_idle and bool(self._layer.streams or self.responses_sent)
+
     def _abort_to_free_memory(self, _is_shed: bool) -> None:
         self.abort()
 

@@ -286,3 +286,38 @@ def test_renewal_does_not_make_way_for_a_watcher_at_the_connection_limit(
         assert (renewal.response.TTL, renewal.status) == (60, None)
     else:
         assert b'"TTL":"60"' in client.output
+
+
+def test_renewal_is_the_last_connection_that_a_client_loses_at_the_limit(start_member):
+    member = start_member(connections_max=3)
+    member.call("LeaseGrant", pb.LeaseGrantRequest(ID=7, TTL=60))
+    first, watcher, last = (member.connect("balancer") for _ in range(3))
+    for renewer in first, last:
+        renewer.start("LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=7))
+    watcher.start("Watch", pb.WatchRequest(create_request={"key": b"a"}))
+    member.settle()
+    member.connect("other")
+    assert member.site._rejected == {watcher.client.protocol}
+    probe = member.connect("balancer")
+    assert probe.client.protocol in member.site.connections
+
+
+def test_http1_connection_is_spared_between_its_renewals(start_member):
+    member = start_member(connections_max=2)
+    member.call("LeaseGrant", pb.LeaseGrantRequest(ID=7, TTL=60))
+    renewer = member.post("balancer", "lease/keepalive", {"ID": 7})
+    reader = member.post("balancer", "kv/range", {"key": "YQ=="})
+    member.settle()
+    member.connect("other")
+    assert (renewer.end, reader.end) == ("open", "closed")
+
+
+def test_idle_http2_connection_makes_way_for_a_health_check(start_member):
+    member = start_member(connections_max=2)
+    idle = [member.connect("balancer") for _ in range(2)]
+    for client in idle:
+        client.start("Range", pb.RangeRequest(key=b"a"))
+    member.settle()
+    probe = member.connect("balancer")
+    assert probe.client.protocol in member.site.connections
+    assert member.site._rejected & {client.client.protocol for client in idle}

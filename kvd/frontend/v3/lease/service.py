@@ -35,7 +35,6 @@ from kvd.frontend.v3.lease.sharing import (
     SharedLeases,
     is_shared_id,
 )
-from kvd.net.admission.principals import Flow
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.leases import LEASE_BYTES, Lease
@@ -223,7 +222,9 @@ class Leases:
     # -- keep-alives ----------------------------------------------------------------
 
     def lease_keep_alive(self, caller: Caller, outlet: ResponseOutlet) -> RequestStream:
-        return KeepAliveStream(self, outlet, self._clock, caller.client.flow)
+        if caller.client.flow is not None:
+            caller.client.flow.has_renewed = True
+        return KeepAliveStream(self, outlet, self._clock)
 
     def record_keep_alive_failure(self, rejection: Rejection) -> None:
         """Count a failed keep-alive stream, and log repeated failures."""
@@ -268,15 +269,8 @@ class KeepAliveStream:
     """
 
     def __init__(
-        self,
-        service: Leases,
-        outlet: ResponseOutlet,
-        clock: IReactorTime,
-        flow: Flow | None,
+        self, service: Leases, outlet: ResponseOutlet, clock: IReactorTime
     ) -> None:
-        self._flow = flow
-        if flow is not None:
-            flow.renewal_streams += 1
         self._service = service
         self._outlet = outlet
         self._renewals = service.renewals
@@ -311,8 +305,6 @@ class KeepAliveStream:
 
     def stop(self) -> None:
         """Discard the pending renewals, because the call has ended."""
-        if self._flow is not None and not self._has_ended:
-            self._flow.renewal_streams -= 1
         self._has_ended = True
         self._pending.clear()
 
