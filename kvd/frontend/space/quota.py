@@ -11,6 +11,7 @@ Enforces ``quota-backend-bytes``, so that only live data can fill the store. ::
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
@@ -29,6 +30,7 @@ from kvd.frontend.space.limit import QuotaLimit
 from kvd.frontend.space.policy import UNLIMITED
 from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
+from kvd.net.admission.timing import RequestTiming
 from kvd.replica.node.interfaces import (
     AppliedResult,
     ApplyObserver,
@@ -217,19 +219,22 @@ class Quota:
         admitted = self._admit(cost) if cost else None
         if admitted is None:
             return member.propose_with_listener(listener, machine, body, observer, cost)
-        scheduler, timing = self._scheduler, self._scheduler.timing
-
-        def submit(_: None) -> Withdraw:
-            scheduler.timing = timing
-            try:
-                return member.propose_with_listener(
-                    listener, machine, body, observer, cost
-                )
-            finally:
-                scheduler.timing = None
-
-        submitted = admitted.addCallback(submit).addErrback(_fail_delayed, listener)
+        submit = partial(
+            member.propose_with_listener, listener, machine, body, observer, cost
+        )
+        timing = self._scheduler.timing
+        submitted = admitted.addCallback(self._submit_delayed, submit, timing)
+        submitted.addErrback(_fail_delayed, listener)
         return partial(_withdraw_delayed, submitted)
+
+    def _submit_delayed(
+        self, _: None, submit: Callable[[], Withdraw], timing: RequestTiming | None
+    ) -> Withdraw:
+        self._scheduler.timing = timing
+        try:
+            return submit()
+        finally:
+            self._scheduler.timing = None
 
     def write(
         self, machine: str, body: bytes, cost: int, observer: ApplyObserver | None
