@@ -103,7 +103,7 @@ def _connect_and_list_members(context: Context) -> tuple[Cluster, Sequence[Membe
     try:
         members = MembershipClient(cluster).members()
         is_mounted = any(parse_endpoint(url).prefix for url in cluster.endpoints)
-        if is_mounted or any(it.has_started and not it.client_urls for it in members):
+        if any(it.has_started and (is_mounted or not it.client_urls) for it in members):
             members = _with_working_endpoints(cluster, members)
         return cluster, members
     except ClusterError as error:
