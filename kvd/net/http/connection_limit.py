@@ -68,6 +68,8 @@ class ConnectionsByPrincipal:
         if own is None:
             return _newest_waiting(pool)
         own = own.groups.get(network, own)
+        if all(map(_is_unused, islice(reversed(own.items), CANDIDATES_MAX))):
+            return None  # A flood of silent connections must not end the watches.
         victim = _newest_waiting(own) or self._least_active(own)
         return victim if victim.is_replaceable else None
 
@@ -100,8 +102,17 @@ def _newest_waiting(group: FairSet[PortConnection]) -> PortConnection | None:
     for connection in list(islice(reversed(group.items), CANDIDATES_MAX)):
         if connection.is_waiting and not connection.flow.has_renewed:
             return connection
-        group.items.move_to_end(connection, last=False)
+        if not _is_unused(connection):
+            group.items.move_to_end(connection, last=False)
     return None
+
+
+def _is_unused(connection: PortConnection) -> bool:
+    return not (
+        connection.responses_sent
+        or connection.is_waiting
+        or connection.has_request_in_progress
+    )
 
 
 def _owner_of(connection: PortConnection) -> Owner:

@@ -56,9 +56,18 @@ def test_client_with_a_connection_does_not_displace_the_watches_of_others(make_p
 def test_watch_behind_many_idle_connections_is_found_by_a_later_attempt(make_port):
     port = make_port(connections_max=CANDIDATES_MAX + 1)
     watch = port.connect("a").send(WATCH)
-    for _ in range(CANDIDATES_MAX + 2):
-        port.connect("a")
+    for _ in range(CANDIDATES_MAX + 3):
+        port.connect("a").send(GET)
     assert watch.end == "closed"
+
+
+def test_flood_of_silent_connections_ends_a_bounded_number_of_watches(make_port):
+    port = make_port(connections_max=2 * CANDIDATES_MAX)
+    watches = [port.connect("a").send(WATCH) for _ in range(2 * CANDIDATES_MAX)]
+    for _ in range(2 * CANDIDATES_MAX):
+        port.connect("a")
+    is_open = [end == "open" for end in ends(watches)]
+    assert is_open == [True] * CANDIDATES_MAX + [False] * CANDIDATES_MAX
 
 
 def test_address_with_a_single_connection_is_never_evicted(make_port):
