@@ -304,6 +304,8 @@ class Operator:
                 correct_url()
 
         def correct_url() -> None:
+            # The member may have been moved before the outcome of the addition came.
+            machine.addresses.update(record_of(member_id).peer_urls)
             right = ConfigChange(
                 ConfigChangeKind.UPDATE, member_id, encode_record(record_of(member_id))
             )
