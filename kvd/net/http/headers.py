@@ -145,7 +145,7 @@ class HeaderBlock(ValueClass):
 
     def requests_websocket(self) -> bool:
         """Return whether the client wants to upgrade its connection to a WebSocket."""
-        return self.get(b"upgrade").lower() == b"websocket"
+        return is_websocket(dict(reversed(self.fields)))
 
 
 class HeaderBlockCache:
@@ -256,6 +256,15 @@ def is_from_browser(values: Mapping[bytes, bytes]) -> bool:
     return (
         b"origin" in values or b"sec-fetch-site" in values or is_browser_agent(values)
     )
+
+
+def is_websocket(fields: Mapping[bytes, bytes]) -> bool:
+    """
+    Return whether a request asks to upgrade its connection to a WebSocket.
+
+    :param fields: the first value of each header field, by its lowercase name.
+    """
+    return fields.get(b"upgrade", b"").lower() == b"websocket"
 
 
 def is_browser_agent(values: Mapping[bytes, bytes]) -> bool:

@@ -13,7 +13,12 @@ from typing import Final, TypeAlias
 
 from kvd.config import Config
 from kvd.net.http.exchange import AnyResponse, ClientIdentity
-from kvd.net.http.headers import HeaderBlock, is_browser_agent, is_from_browser
+from kvd.net.http.headers import (
+    HeaderBlock,
+    is_browser_agent,
+    is_from_browser,
+    is_websocket,
+)
 
 Fields: TypeAlias = Mapping[bytes, bytes]
 """The first value of each header field, by its lowercase name."""
@@ -98,7 +103,7 @@ class Screen:
         is_link = (
             not fields.get(b"origin") and fields.get(b"sec-fetch-mode") == b"navigate"
         )
-        if _is_websocket(fields) and not self._allows_any_reader:
+        if is_websocket(fields) and not self._allows_any_reader:
             exposure = Exposure.NONE  # Browsers do not apply CORS to WebSockets.
         if (
             (is_ambient or exposure is Exposure.NONE)
@@ -124,7 +129,7 @@ class Screen:
         if not origin:
             return False
         # Chromium omits Sec-Fetch-Site for WebSockets, even over TLS.
-        if client.channel == "tls" and _is_websocket(fields) and _is_plain_page(fields):
+        if client.channel == "tls" and is_websocket(fields) and _is_plain_page(fields):
             return True
         scheme, _, site = origin.lower().partition(b"://")
         own = {site, site + _DEFAULT_PORTS.get(scheme, b"")}
@@ -147,17 +152,13 @@ def _is_plain_page(fields: Fields) -> bool:
     """Return whether a browser seems to have sent a request for an ``http:`` page."""
     # Some WebSocket libraries claim an http: origin even over TLS. A page cannot pose
     # as one, because it cannot set the headers of a WebSocket.
-    is_browser = is_browser_agent if _is_websocket(fields) else is_from_browser
+    is_browser = is_browser_agent if is_websocket(fields) else is_from_browser
     # Browsers send Sec-Fetch-Site only over HTTPS and to localhost.
     return (
         is_browser(fields)
         and _SITE not in fields
         and not fields.get(b"origin", b"").lower().startswith(b"https:")
     )
-
-
-def _is_websocket(fields: Fields) -> bool:
-    return fields.get(b"upgrade", b"").lower() == b"websocket"
 
 
 def _host_name(host: bytes) -> bytes:
