@@ -88,6 +88,8 @@ def members(oracle, tmp_path_factory):
         for server, _ in started:
             server.wait_ready()
         yield started
+        _, (kvd, _) = started
+        assert "Warning" not in kvd.final_log()
     finally:
         for server, _ in started:
             server.kill()
@@ -110,7 +112,6 @@ def test_member_accepts_the_same_client_certificates_as_etcd(members, case, tmp_
     _, certificate, key = save(tmp_path, case.trusted, case.presented)
     etcd, kvd = (accepts_client(port, certificate, key) for _, port in members)
     assert (etcd, kvd) == (case.is_accepted, case.kvd_accepts)
-    assert "Warning" not in members[1][0].log_tail()
 
 
 class RequestCounter(BaseHTTPRequestHandler):

@@ -96,7 +96,7 @@ def servers(oracle, tmp_path_factory) -> Iterator[tuple[Server, SiteServer]]:
         start_all([etcd])
         start_all([kvd])
         yield etcd, kvd
-        assert "Traceback" not in (kvd.location.directory / "log").read_text()
+        assert "Traceback" not in kvd.final_log()
     finally:
         kill_all([etcd, kvd])
 

@@ -236,5 +236,4 @@ def test_clients_get_no_error_and_backups_succeed(members, link, tmp_path):
     assert not any(future.result() for future in running)
     print("quotas written:", sum(it.written_bytes for it in writers) / quota)
     link.bytes_per_second = 1 << 30
-    logs = [member.location.directory / "log" for member in members]
-    until(lambda: any("started backup timeline" in log.read_text() for log in logs))
+    until(lambda: any("started backup timeline" in it.log() for it in members))

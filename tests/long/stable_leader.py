@@ -102,5 +102,4 @@ def test_leader_is_stable_while_a_large_snapshot_is_saved_and_sent(members):
         lagging.start()
         until(lambda: metric(lagging, "kvd_snapshot_bytes") >= SNAPSHOT_BYTES)
         lagging.wait_ready()
-    log = (lagging.location.directory / "log").read_text()
-    assert "restoring state from the snapshot" in log
+    lagging.wait_for_log("restoring state from the snapshot")

@@ -8,4 +8,4 @@ def start_expecting_exit(server: Server) -> tuple[int, str]:
     """Start a member that is expected to exit, and return its exit status and log."""
     server.start()
     status = server._process.wait(WAIT_TIMEOUT_SECONDS)
-    return status, (server.location.directory / "log").read_text(encoding="utf-8")
+    return status, server.log()

@@ -22,6 +22,7 @@ from urllib.request import urlopen
 from kvd.testing import servers
 from kvd.testing.servers import HOST, ServerLocation, free_ports
 from tests.support.forked_member import ForkedMember
+from tests.support.polling import until
 
 # The URLs that a single-member cluster advertises. Nothing connects to them, so two
 # servers can advertise the same ones. Their IDs are then equal too, which makes their
@@ -108,10 +109,28 @@ class Server(servers.Server):
             return self.options | {"enable-v2": True, "log-level": "error"}
         return self.options
 
+    def log(self) -> str:
+        """
+        Return the server log so far, including that of earlier starts.
+
+        A thread writes the log, so a running member's latest lines may be missing,
+        even if their events have had other effects. See the next two methods.
+        """
+        return (self.location.directory / "log").read_text("utf-8", "replace")
+
+    def wait_for_log(self, text: str) -> str:
+        """Wait for ``text`` to be logged. Return the log, complete up to that line."""
+        until(lambda: text in self.log(), lambda: f"no {text!r} in:\n{self.log_tail()}")
+        return self.log()
+
+    def final_log(self) -> str:
+        """Stop the server and return its whole log, to count lines or rule them out."""
+        self.stop()
+        return self.log()
+
     def endpoints(self) -> list[str] | None:
         """Return the endpoints that a proxy logged last, or None before it is ready."""
-        log = (self.location.directory / "log").read_text(encoding="utf-8")
-        log = log.rpartition("running as a proxy")[2]
+        log = self.log().rpartition("running as a proxy")[2]
         if "ready to serve" not in log:
             return None
         lines = re.findall(r"to these endpoints: (.*)", log)

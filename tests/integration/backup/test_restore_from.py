@@ -40,12 +40,14 @@ def lose_all_data(members):
         shutil.rmtree(member.location.directory)
 
 
-def has_logged(members, text):
-    return any(text in (m.location.directory / "log").read_text() for m in members)
+def assert_none_has_started(members):
+    """Stop the members, and check that they were still waiting."""
+    for member in members:
+        assert STARTED not in member.final_log()
 
 
 def wait_for_log(members, text):
-    until(lambda: has_logged(members, text))
+    until(lambda: any(text in member.log() for member in members))
 
 
 @pytest.fixture
@@ -79,13 +81,13 @@ def test_empty_cluster_waits_beside_its_archive_until_restore_from_is_set(member
 
     start(members)
     wait_for_log([first], "set restore-from")
-    assert not has_logged(members, STARTED)
+    assert STARTED not in first.log()
     # A StatefulSet restarts only its last pod, and then waits for it to be ready.
-    last.stop()
+    assert_none_has_started([last])
     last.options["restore-from"] = last.options["backup-url"]
     last.start()
     wait_ready(members)
-    assert has_logged(members, STARTED)
+    wait_for_log(members, STARTED)
     wait_for_log(members, "taking over the archive in 90 s")
     kvctl = [
         Path(sys.executable).with_name("kvctl"),
@@ -113,7 +115,7 @@ def test_restore_from_an_empty_archive_never_starts_an_empty_cluster(members, tm
         member.options["restore-from"] = f"file://{tmp_path}/misspelled"
     start(members)
     wait_for_log(members, "waiting: cannot restore")
-    assert not has_logged(members, STARTED)
+    assert_none_has_started(members)
 
 
 def test_leftover_restore_from_is_not_preferred_to_the_backup_url(members, tmp_path):
@@ -125,7 +127,7 @@ def test_leftover_restore_from_is_not_preferred_to_the_backup_url(members, tmp_p
         member.options["restore-from"] = f"file://{tmp_path}/older"
     start(members)
     wait_for_log(members[-1:], "set restore-from to that URL")
-    assert not has_logged(members, STARTED)
+    assert_none_has_started(members)
 
     lose_all_data(members)
     shutil.rmtree(tmp_path / "archive")

@@ -103,13 +103,13 @@ def test_members_serve_and_recover_without_linux_apis(members, tmp_path, monkeyp
         start_all(members)
         assert client.get("count").value == b"29"
     for member in members:
-        assert (
-            "hang-timeout is disabled"
-            in (member.location.directory / "log").read_text()
-        )
         for path in ("/metrics", "/debug/vars", "/ui/api/cluster", "/v2/keys"):
             urlopen(member.url + path, timeout=60).close()
-        assert "Traceback" not in (member.location.directory / "log").read_text()
+    logs = [member.final_log() for member in members]
+    start_all(members)  # They are shared with the other tests.
+    for log in logs:
+        assert "hang-timeout is disabled" in log
+        assert "Traceback" not in log
 
 
 def test_pytest_fixtures_work_without_linux_apis(tmp_path, monkeypatch):

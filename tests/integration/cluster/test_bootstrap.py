@@ -17,7 +17,7 @@ import pytest
 from kvd.store.membership.members import derive_member_id
 from tests.integration.conftest import require
 from tests.support.nameserver import name_server
-from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.support.servers import (
     HOST,
     Implementation,
@@ -99,14 +99,10 @@ def check_one_cluster(members: list[Server]) -> None:
         assert b'"value":"yes"' in item.fetch("/v2/keys/found?quorum=true")[2]
 
 
-def log_of(server: Server) -> str:
-    return (server.location.directory / "log").read_text(encoding="utf-8")
-
-
 def failed_start_log(server: Server) -> str:
     """Wait for a member to exit with status 1, and return its log."""
     assert server._process.wait(WAIT_TIMEOUT_SECONDS) == 1
-    return log_of(server)
+    return server.log()
 
 
 @pytest.fixture(scope="module")
@@ -123,7 +119,7 @@ def discovered_cluster(service, tmp_path_factory) -> Iterator[list[Server]]:
         for item in members[:2]:
             item.start()
         text = "2 of 3 members have registered; waiting for 1 more"
-        until(lambda: text in log_of(members[0]), members[0].log_tail)
+        members[0].wait_for_log(text)
         members[1].kill()  # discovery resumes after the restart
         members[1].start()
         members[2].start()
@@ -166,15 +162,15 @@ def test_extra_member_falls_back_to_proxy_mode(discovered_cluster, start_members
     (late,) = start_members(1, discovery=url, name="late")
     (asked_to,) = start_members(1, discovery=url, name="asked", proxy="on")
     late.wait_ready()
-    assert "discovery: cluster is full; falling back to proxy" in log_of(late)
+    late.wait_for_log("discovery: cluster is full; falling back to proxy")
     for proxy in (late, asked_to):
         proxy.wait_ready()
         assert b'"value":"yes"' in proxy.fetch("/v2/keys/found")[2]
-        assert "running as a proxy for the cluster at peer URLs" in log_of(proxy)
+        proxy.wait_for_log("running as a proxy for the cluster at peer URLs")
     assert late.stop() == 0
     late.start()  # its data directory now marks it as a proxy
     late.wait_ready()
-    assert log_of(late).count("falling back to proxy") == 1
+    assert late.final_log().count("falling back to proxy") == 1
 
 
 def test_discovery_rejects_an_initial_member_that_lost_its_data_as_a_duplicate(
@@ -203,7 +199,7 @@ def test_a_member_with_data_needs_no_discovery_service(discovered_cluster, servi
         first.stop()
         first.start()
         first.wait_ready()
-        assert f"ignoring {first.options['discovery']}" in log_of(first)
+        first.wait_for_log(f"ignoring {first.options['discovery']}")
         assert b'"value":"yes"' in first.fetch("/v2/keys/found?quorum=true")[2]
     finally:
         service.start()
@@ -330,7 +326,7 @@ def test_discovery_retries_through_http_proxy_until_service_is_up(
             discovery=url,
             **{"discovery-proxy": f"{HOST}:{proxy.server_port}"},
         )
-        until(lambda: "retrying in 2 s" in log_of(member), member.log_tail)
+        member.wait_for_log("retrying in 2 s")
         late.start()
         member.wait_ready()
         assert any(path.startswith(f"{url}/") for path in ForwardingProxy.seen)
@@ -349,7 +345,7 @@ def test_member_can_be_stopped_while_discovery_service_is_unresponsive(start_mem
         with connection:
             assert connection.recv(20).startswith(b"GET /token/_config")
             assert member.stop() == 0
-    assert "stopped" in log_of(member)
+    assert "stopped" in member.log()
 
 
 @contextmanager
@@ -370,10 +366,7 @@ def silent_address():
 def test_member_can_be_stopped_while_connecting_to_discovery_service(start_members):
     with silent_address() as address:
         (member,) = start_members(1, discovery=f"http://{address}/token")
-        until(
-            lambda: "discovering the other initial members" in log_of(member),
-            member.log_tail,
-        )
+        member.wait_for_log("discovering the other initial members")
         assert member.stop() == 0
-    assert "stopped" in log_of(member)
-    assert "Traceback" not in log_of(member)
+    assert "stopped" in member.log()
+    assert "Traceback" not in member.final_log()

@@ -33,10 +33,7 @@ def test_member_that_lost_its_data_cannot_rejoin(make_cluster):
     if SUBJECT is Implementation.KVD:
         assert f"data-dir {first.options['data-dir']}" in log
         assert "InvariantViolated" not in log
-        others = [
-            (server.location.directory / "log").read_text() for server in servers[1:]
-        ]
-        assert any(BOOTSTRAPPED in other for other in others)
+        until(lambda: BOOTSTRAPPED in second.log() + third.log(), second.log_tail)
     until(
         lambda: second.fetch("/v2/keys/kept", "PUT", "value=2")[0] == 200,
         "a leader of the two that are left",
@@ -56,10 +53,6 @@ def test_cluster_bootstraps_again_if_all_members_have_lost_their_data(make_clust
     for server in servers:
         server.wait_ready()
     assert servers[1].fetch("/v2/keys/gone")[0] == 404
-
-
-def log_of(server: Server) -> str:
-    return (server.location.directory / "log").read_text(encoding="utf-8")
 
 
 def cluster_with_lost_replica(make_cluster) -> list[Server]:
@@ -92,10 +85,10 @@ def test_member_with_an_empty_data_dir_waits_for_stopped_initial_members(make_cl
     first, second, third = cluster_with_lost_replica(make_cluster)
     first.kill()
     third.start()
-    until(lambda: WAITS in log_of(third), third.log_tail)
+    third.wait_for_log(WAITS)
     second.start()
     assert third._process.wait(WAIT_TIMEOUT_SECONDS) == 1
-    assert BOOTSTRAPPED in log_of(third)
+    assert BOOTSTRAPPED in third.log()
     first.start()
     check_write_survived(first, second)
 
@@ -107,13 +100,13 @@ def test_member_with_an_empty_data_dir_waits_for_unresponsive_initial_members(
     first, second, third = cluster_with_lost_replica(make_cluster)
     os.kill(first.pid, signal.SIGSTOP)
     second.start()
-    until(lambda: "listening for peers on" in log_of(second), second.log_tail)
+    second.wait_for_log("listening for peers on")
     time.sleep(1)
     os.kill(second.pid, signal.SIGSTOP)
     third.start()
-    until(lambda: WAITS in log_of(third), third.log_tail)
+    third.wait_for_log(WAITS)
     os.kill(second.pid, signal.SIGCONT)
     assert third._process.wait(WAIT_TIMEOUT_SECONDS) == 1
-    assert BOOTSTRAPPED in log_of(third)
+    assert BOOTSTRAPPED in third.log()
     os.kill(first.pid, signal.SIGCONT)
     check_write_survived(first, second)

@@ -66,10 +66,6 @@ def check_counts_toward_quorum(growing: DynamicCluster, server: Server) -> None:
     missing.wait_ready()
 
 
-def log_of(server: Server) -> str:
-    return (server.location.directory / "log").read_text(encoding="utf-8")
-
-
 def test_a_cluster_grows_to_five_and_shrinks_to_one_under_writes(grow) -> None:
     growing = grow(1)
     with background_writes(growing.serving) as written:
@@ -90,13 +86,13 @@ def test_a_cluster_grows_to_five_and_shrinks_to_one_under_writes(grow) -> None:
     assert member["name"] == survivor.name
     check_writes_present(written, survivor)
     for removed in growing.gone:
-        log = log_of(removed)
+        log = removed.log()
         assert "stopping this member permanently" in log
         assert "Traceback" not in log
     # A removed member cannot rejoin with its old data.
     growing.gone[0].start()
     assert exit_status(growing.gone[0]) == 1
-    assert log_of(growing.gone[0]).count("stopping this member permanently") == 2
+    assert growing.gone[0].log().count("stopping this member permanently") == 2
     assert survivor.fetch("/v2/keys/after", "PUT", "value=1")[0] == 201
 
 
@@ -156,10 +152,8 @@ def test_force_new_cluster_on_one_member_does_not_disrupt_the_others(grow) -> No
         forced.options["force-new-cluster"] = True
         forced.start()
         forced.wait_ready()
-        until(
-            lambda: all("Two clusters share one ID" in log_of(s) for s in rest),
-            "an operator is told",
-        )
+        for server in rest:
+            server.wait_for_log("Two clusters share one ID")
         # The others also survive a brief period without a leader.
         rest[0].kill()
         rest[0].start()
@@ -235,7 +229,10 @@ def test_adding_member_with_wrong_peer_url_does_not_harm_the_cluster(
             assert growing.change("DELETE", path)[0] == 204
     for server in growing.servers.values():
         check_writes_present(written, server)
-        log = log_of(server)
+    for server in growing.servers.values():
+        log = server.final_log()
+        server.start()
+        server.wait_ready()
         assert "Traceback" not in log
         assert not re.search(r"^\S+ error ", log, re.MULTILINE)
         assert " critical " not in log

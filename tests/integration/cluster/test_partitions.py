@@ -1,7 +1,6 @@
 """Network partition tests, with three members at the addresses used in the guide."""
 
 import json
-import re
 import sys
 import time
 from pathlib import Path
@@ -131,7 +130,8 @@ def test_configuration_from_the_clustering_docs_starts_a_working_cluster(guide):
             "http://127.0.0.1:2379",
         ]
         # No option in the file causes a warning.
-        assert not re.search(r"kvd\.(service|options|tap).*#warn", guide.log(number))
+        until(lambda number=number: "using data directory" in guide.log(number))
+        assert " warn " not in guide.log(number).partition("using data directory")[0]
     assert guide.etcdctl("set", "/from/guide", "works").returncode == 0
     for number in HOSTS:
         assert guide.get(number, "/from/guide", quorum=True) == "works"

@@ -59,10 +59,6 @@ def has_endpoints(server: Server, endpoints: int) -> bool:
     return found is not None and len(found) == endpoints
 
 
-def log_of(server: Server) -> str:
-    return (server.location.directory / "log").read_text(encoding="utf-8")
-
-
 def get(target: str) -> bytes:
     return f"GET {target} HTTP/1.1\r\nHost: x\r\n\r\n".encode()
 
@@ -113,8 +109,8 @@ def test_proxy_does_not_forward_to_itself(started, connect, tmp_path):
     run_proxy(started, proxy, 1)
     with pytest.raises(ConnectionClosed):
         connect(proxy).read_head()
-    until(lambda: "leads to this proxy" in log_of(proxy), proxy.log_tail)
-    assert "Traceback" not in log_of(proxy)
+    proxy.wait_for_log("leads to this proxy")
+    assert "Traceback" not in proxy.final_log()
 
 
 def test_proxy_forwards_watches_and_streams_without_buffering(
@@ -146,7 +142,7 @@ def test_proxy_forwards_watches_and_streams_without_buffering(
     with pytest.raises(ConnectionClosed):
         stream.read_chunk()
     until(lambda: watchers(member) == 0, member.log_tail)
-    assert "Traceback" not in log_of(proxy)
+    assert "Traceback" not in proxy.final_log()
 
 
 def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
@@ -172,13 +168,14 @@ def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
         stream.read_chunk()
     for _ in range(6):
         assert proxy.fetch("/v2/keys/a")[0] == 200
-    assert log_of(proxy).count(f"marking endpoint {serving.url} unavailable") == 1
     # Writes fail only during an election.
     until(lambda: put(proxy, "/b", 2) in {200, 201}, proxy.log_tail)
     index = json.loads(proxy.fetch("/v2/keys/b")[2])["node"]["modifiedIndex"]
     again = open_watch(proxy, f"/v2/keys/b?wait=true&waitIndex={index}")
     assert value_of(again.read_chunk()) == "2"
-    assert "Traceback" not in log_of(proxy)
+    log = proxy.final_log()
+    assert log.count(f"marking endpoint {serving.url} unavailable") == 1
+    assert "Traceback" not in log
 
 
 def test_proxy_tracks_new_members_and_restarts_from_its_data_dir(
@@ -222,9 +219,9 @@ def test_proxy_tracks_new_members_and_restarts_from_its_data_dir(
     proxy.options["initial-cluster"] = "elsewhere=http://127.0.0.1:1"
     proxy.start()
     until(lambda: has_endpoints(proxy, 2), proxy.log_tail)
-    assert "contains a proxy's data; starting as a proxy" in log_of(proxy)
+    proxy.wait_for_log("contains a proxy's data; starting as a proxy")
     assert put(proxy, "/a", 1) == 201
-    assert "Traceback" not in log_of(proxy)
+    assert "Traceback" not in proxy.final_log()
 
 
 def post_member(connection: Connection, peer_url: str) -> tuple[int, bytes]:
@@ -324,7 +321,7 @@ def test_proxy_passes_mutual_tls_through(started, tmp_path, curl_installed):
     }
     started.append(member)
     member.start()
-    until(lambda: "ready to serve" in log_of(member), member.log_tail)
+    member.wait_for_log("ready to serve")
     proxy = proxy_for(
         Implementation.KVD, tmp_path / "proxy", peers([member]), **peers_own
     )
@@ -341,7 +338,7 @@ def test_proxy_passes_mutual_tls_through(started, tmp_path, curl_installed):
     put_there = curl(*shown, f"{certs}/peer.key", url, "-XPUT", "-dvalue=1")
     assert json.loads(put_there)["node"]["value"] == "1"
     assert run("curl", "-sS", "-k", url).returncode != 0  # no client certificate
-    assert "Traceback" not in log_of(proxy)
+    assert "Traceback" not in proxy.final_log()
 
 
 def test_second_process_on_proxy_data_dir_exits_with_error(started, tmp_path):
@@ -355,10 +352,10 @@ def test_second_process_on_proxy_data_dir_exits_with_error(started, tmp_path):
     started.append(second)
     second.start()
     assert second._process.wait(WAIT_TIMEOUT_SECONDS) == 1
-    output = [line for line in log_of(second).splitlines() if "critical" in line]
+    output = [line for line in second.log().splitlines() if "critical" in line]
     assert len(output) == 1
     assert "another kvd" in output[0]
-    assert "Traceback" not in log_of(second)
+    assert "Traceback" not in second.final_log()
 
 
 def test_proxy_option_is_ignored_on_member_data_and_mixed_data_dir_is_rejected(
@@ -371,12 +368,12 @@ def test_proxy_option_is_ignored_on_member_data_and_mixed_data_dir_is_rejected(
     assert member.stop() == 0
     member.options["proxy"] = "on"
     start_all([member])
-    assert "proxy: on is ignored" in log_of(member)
+    member.wait_for_log("proxy: on is ignored")
     assert member.fetch("/v2/keys/a")[0] == 200
     assert member.stop() == 0
     (tmp_path / "data" / "proxy").mkdir()
     member.start()
     assert member._process.wait(WAIT_TIMEOUT_SECONDS) == 1
     both = "invalid datadir. Both member and proxy directories exist."
-    assert both in log_of(member)
-    assert "Traceback" not in log_of(member)
+    assert both in member.log()
+    assert "Traceback" not in member.final_log()

@@ -45,7 +45,7 @@ def test_acknowledged_writes_survive_member_kills_and_freezes(make_cluster):
         f" {history.freezes} freezes; {again}"
     )
     for server in servers:
-        output = (server.location.directory / "log").read_text()
+        output = server.final_log()
         for word in ("Traceback", "critical"):
             assert word not in output, f"{server.name}; {again}\n{server.log_tail()}"
     assert history.has_enough(), again

@@ -52,8 +52,7 @@ def test_full_store_fits_the_limit_through_a_restart_and_a_snapshot_transfer(tmp
         lagging.start()
         lagging.wait_ready()
         until(lambda: revision(lagging) == revision(first))
-        log = (lagging.location.directory / "log").read_text()
-        assert "received the snapshot" in log
+        lagging.wait_for_log("received the snapshot")
         peaks = [peak_bytes(member) for member in members]
         print("peak MiB:", [peak >> 20 for peak in peaks])
         assert max(peaks) < LIMIT_BYTES

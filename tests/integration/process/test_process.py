@@ -40,10 +40,6 @@ def started():
     kill_all(made)
 
 
-def log_of(server):
-    return (server.location.directory / "log").read_text(encoding="utf-8")
-
-
 def put(server, key, value):
     status, _, body = server.fetch(f"/v2/keys{key}", "PUT", f"value={value}")
     assert status in (200, 201), body
@@ -59,7 +55,10 @@ def test_startup_logs_the_member_its_urls_and_readiness(started, tmp_path):
     server = single_member(Implementation.KVD, tmp_path, **{"snapshot-cont": 7})
     started.append(server)
     start_all([server])
-    output = log_of(server)
+    server.wait_for_log("ready to serve")
+    assert server.fetch("/config/local/log", "PUT", '{"Level":"ERROR"}')[0] == 204
+    assert server.stop() == 0
+    output = server.log()
     assert "did you mean" in output
     assert "snapshot-count" in output
     for words in (
@@ -74,10 +73,7 @@ def test_startup_logs_the_member_its_urls_and_readiness(started, tmp_path):
         assert output.count(words) == 1, words
     assert (", compiled;" in output) == is_compiled()
     assert "Traceback" not in output
-    level = '{"Level":"ERROR"}'
-    assert server.fetch("/config/local/log", "PUT", level)[0] == 204
-    assert server.stop() == 0
-    assert log_of(server) == output
+    assert "stopped" not in output, "the new log level applies"
 
 
 def test_sigterm_exits_with_status_0_and_a_restart_recovers_the_data(started, tmp_path):
@@ -95,7 +91,7 @@ def test_sigterm_exits_with_status_0_and_a_restart_recovers_the_data(started, tm
     start_all([server])
     assert value_of(server, "/kept/0") == "0"
     assert put(server, "/more", 1) > index
-    assert "Traceback" not in log_of(server)
+    assert "Traceback" not in server.final_log()
 
 
 def test_sigterm_serves_the_requests_that_wait_in_the_tcp_backlog(started, tmp_path):
@@ -120,17 +116,16 @@ def test_sigterm_during_a_snapshot_lets_the_snapshot_finish_before_exit(
     started.append(server)
     start_all([server])
     value = "v" * 100_000
-    started_at = None
     number = 0
-    while started_at is None:
+    while "saving a snapshot" not in server.log():
         put(server, f"/large/{number}", value)
         number += 1
-        started_at = re.search("saving a snapshot at index (\\d+)", log_of(server))
     assert server.stop() == 0
+    *_, index = re.findall(r"saving a snapshot at index (\d+)", server.log())
     start_all([server])
-    assert f": snapshot at index {started_at[1]}, " in log_of(server)
+    server.wait_for_log(f": snapshot at index {index}, ")
     assert value_of(server, f"/large/{number - 1}") == value
-    assert "Traceback" not in log_of(server)
+    assert "Traceback" not in server.final_log()
 
 
 def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
@@ -191,7 +186,7 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
     at_leader = [status for name, _, status in results if name[:2] == leader.name]
     assert set(at_leader) <= {201, 503, 0}
     assert at_leader.count(0) <= 2
-    output = log_of(leader)
+    output = leader.log()
     assert "Traceback" not in output
     start_all([leader])
     assert value_of(leader, taken[-1]) == "x"
@@ -207,10 +202,10 @@ def test_second_process_on_same_data_dir_exits_with_error(started, tmp_path):
     started.append(second)
     second.start()
     assert second._process.wait(WAIT_TIMEOUT_SECONDS) == 1
-    complaint = [line for line in log_of(second).splitlines() if "critical" in line]
+    complaint = [line for line in second.log().splitlines() if "critical" in line]
     assert len(complaint) == 1
     assert str(tmp_path / "data") in complaint[0]
-    assert "Traceback" not in log_of(second)
+    assert "Traceback" not in second.final_log()
     assert put(server, "/unharmed", 1)
 
 
@@ -257,7 +252,7 @@ def test_port_in_use_fails_startup_without_traceback(started, tmp_path):
     started.append(second)
     second.start()
     assert second._process.wait(WAIT_TIMEOUT_SECONDS) == 1
-    output = log_of(second)
+    output = second.log()
     assert str(server.port) in output
     assert "Traceback" not in output
 
@@ -319,7 +314,7 @@ def test_garbage_on_peer_port_closes_only_that_connection(started, tmp_path):
                         assert b"listen-client-urls" in response.read()
                 assert peer.recv(1000) == b""
     assert put(server, "/fine", 1)
-    assert "Traceback" not in log_of(server)
+    assert "Traceback" not in server.final_log()
 
 
 def test_cluster_tolerates_one_failed_member_and_resumes_after_losing_two(
@@ -383,8 +378,8 @@ def test_connection_flood_leaves_file_descriptors_for_the_wal(started, tmp_path)
             response = writer.getresponse()
             response.read()
             assert response.status == 201
-    assert "EMFILE" not in log_of(server)
-    assert "Traceback" not in log_of(server)
+    assert "EMFILE" not in server.final_log()
+    assert "Traceback" not in server.final_log()
 
 
 def test_low_descriptor_limit_still_allows_128_clients(started, tmp_path):
@@ -394,7 +389,7 @@ def test_low_descriptor_limit_still_allows_128_clients(started, tmp_path):
     server.start()
     resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (256, 256))
     server.wait_ready()
-    assert "which allows 128 clients" in log_of(server)
+    server.wait_for_log("which allows 128 clients")
     form = {"Content-Type": "application/x-www-form-urlencoded"}
     with contextlib.ExitStack() as stack:
         clients = []
@@ -413,7 +408,7 @@ def test_low_descriptor_limit_still_allows_128_clients(started, tmp_path):
         for client in clients[::10]:
             client.request("PUT", "/v2/keys/a", f"value={'x' * 20_000}", form)
             assert client.getresponse().read()
-    assert "Traceback" not in log_of(server)
+    assert "Traceback" not in server.final_log()
 
 
 class BlockedStartup:

@@ -99,7 +99,7 @@ def test_systemd_is_notified_when_ready_to_serve(reader, name):
         running = reader.start("kvd --config conf/single.yml", NOTIFY_SOCKET=mine)
         assert supervisor.recv(100) == b"STATUS=waiting for a quorum of members"
         assert supervisor.recv(100) == b"READY=1\nSTATUS=serving client requests"
-        assert "ready to serve" in running.output()
+        running.wait_for_output("ready to serve")
     assert reader.end_one(running) == 0
 
 
@@ -132,9 +132,7 @@ def test_members_replicate_over_unix_sockets_with_json_logging_enabled(tmp_path)
         put_large = members[0].fetch("/v2/keys/a", "PUT", f"value={'x' * 1_000_000}")
         assert put_large[0] == 201
         assert members[1].fetch("/v2/keys/a?quorum=true")[0] == 200
+        lines = members[0].final_log().splitlines()
     finally:
         kill_all(members)
-    assert all(
-        json.loads(line)["msg"]
-        for line in (tmp_path / "m1/log").read_text().splitlines()
-    )
+    assert "stopped" in [json.loads(line)["msg"] for line in lines]

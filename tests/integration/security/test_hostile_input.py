@@ -84,15 +84,10 @@ def test_hostile_input_harms_no_other_client(member, capsys):
         assert any(name.startswith(attack.__name__) for name in counts), counts
     assert member.resident_bytes() - before < GROWTH_BYTES_MAX, SEED
     assert b'"value":"intact"' in member.fetch("/v2/keys/kept")[2]
-    assert "Traceback" not in log_of(member), SEED
-    member.stop()
+    assert "Traceback" not in member.final_log(), SEED
     member.start()
     member.wait_ready()
     assert b'"value":"intact"' in member.fetch("/v2/keys/kept")[2]
-
-
-def log_of(member):
-    return (member.location.directory / "log").read_text(errors="replace")
 
 
 def test_idle_watchers_survive_a_connection_flood(member):
@@ -136,4 +131,4 @@ def test_idle_watchers_survive_a_connection_flood(member):
     finally:
         for item in watchers:
             item.close()
-    assert "Traceback" not in log_of(member)
+    assert "Traceback" not in member.final_log()

@@ -15,7 +15,6 @@ from kvd.replica.transport.commands import Hello, MemberListRequest
 from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PROTOCOL_VERSION
 from kvd.store.membership.cluster_info import decode_cluster_info
-from tests.support.polling import until
 from tests.support.servers import HOST, Server, kill_all, start_all
 
 LAST_TERM = (1 << 63) - 1
@@ -88,8 +87,7 @@ def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
         ]
         vote = RequestVote(you, me, LAST_TERM, LAST_TERM, LAST_TERM, False, True)
         insider.socket.sendall(encode_batch_box(frame_message(encode_message(vote))))
-        log = first.location.directory / "log"
-        until(lambda: "term rejected" in log.read_text(), first.log_tail)
+        first.wait_for_log("term rejected")
     second.start()
     check_writable(servers, "1")
     kill_all(servers)

@@ -105,11 +105,8 @@ def test_certificate_rotation_and_revocation_do_not_disrupt_other_clients(
     assert [item.errors for item in others] == [[]] * len(others)
     follower.start()
     follower.wait_ready()
-    assert any(
-        "certificate of bert: it has been revoked"
-        in (server.location.directory / "log").read_text()
-        for server in servers
-    )
+    revoked = "certificate of bert: it has been revoked"
+    until(lambda: any(revoked in server.log() for server in servers), revoked)
 
 
 @pytest.mark.parametrize(
@@ -153,7 +150,7 @@ def test_member_starts_with_k3s_etcd_configuration(files, tmp_path):
         with urllib.request.urlopen(url, timeout=10, context=context) as response:
             assert response.status == 200
         assert not is_rejected(server, context)
-        assert '"level":"warn"' not in server.log_tail()
+        assert '"level":"warn"' not in server.wait_for_log("ready to serve")
     finally:
         server.kill()
 
@@ -275,10 +272,7 @@ def test_peer_port_rejects_plaintext_and_untrusted_certificates(
         secure.sendall(b"hello")
         if not secure.recv(1):
             raise ConnectionError("closed")
-    until(
-        lambda: "it is signed by an untrusted CA" in server.log_tail(),
-        "who was refused is in the log",
-    )
+    server.wait_for_log("it is signed by an untrusted CA")
     assert server.healthy()
 
 

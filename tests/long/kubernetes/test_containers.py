@@ -340,12 +340,13 @@ def test_survivor_of_a_lost_quorum_rebuilds_the_cluster_with_authentication(rele
             release.kubectl("exec", survivor, "--", "touch", marker)
             release.kubectl("delete", "pod", survivor)
             release.settle(5)
-        assert "force-new-cluster" in release.log(survivor)
+        release.wait_for_log(survivor, "force-new-cluster")
         assert not (release.volume(survivor) / "force-new-cluster").exists()
         with writer.step("forgotten marker"):
             release.kubectl("exec", lost[0], "--", "touch", "-d", "-1 hour", marker)
             release.kubectl("delete", "pod", lost[0])
             release.settle(5)
+        release.wait_for_log(lost[0], "ready to serve")
         assert "force-new-cluster" not in release.log(lost[0])
 
 

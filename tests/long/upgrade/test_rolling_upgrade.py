@@ -89,9 +89,6 @@ class VersionedServer(Server):
         except (OSError, HTTPException):
             return 0, None
 
-    def log(self) -> str:
-        return (self.location.directory / "log").read_text()
-
     def metric(self, name: str) -> float | None:
         for line in self.fetch("/metrics")[2].decode().splitlines():
             if line.startswith(f"{name} "):
@@ -319,6 +316,7 @@ def test_large_snapshot_is_sent_between_versions(servers, previous, is_sender_ne
         receiver.kill()
         receiver.start()
         receiver.wait_ready()
+        receiver.wait_for_log("received the snapshot")
         with connect(receiver) as client:
             stored = {
                 kv.name: kv.value for kv in client.scan(prefix("/large/"), page=8)
@@ -327,10 +325,9 @@ def test_large_snapshot_is_sent_between_versions(servers, previous, is_sender_ne
             assert client.get("/history", revision=first).text == "first"
         assert receiver.v2("keys/v2")[1]["node"]["value"] == "v"
         assert_requires_authentication(receiver)
-    logs = "".join(server.log() for server in senders)
-    assert max(map(int, re.findall(sent, logs)), default=0) >= sum(VALUE_SIZES)
-    assert "received the snapshot" in receiver.log()
     assert feature_levels(servers) == {previous.feature_level}
+    logs = "".join(server.final_log() for server in senders)
+    assert max(map(int, re.findall(sent, logs)), default=0) >= sum(VALUE_SIZES)
 
 
 def test_upgraded_cluster_returns_to_the_previous_release_with_its_backup(
