@@ -2,7 +2,7 @@
 Records the data directory, backups and archive that ``test_earlier_data.py`` reads.
 
 ``make fixtures`` runs it with the version, and the directory that contains the
-release's ``kvd`` and ``kvctl``.
+release's ``kvd`` and ``kvctl``. It also adds the release to ``releases.txt``.
 """
 
 import subprocess
@@ -11,8 +11,10 @@ import tempfile
 from base64 import b64encode
 from pathlib import Path
 
+from kvd.store.membership.feature_level import NEWEST
 from kvd.testing.servers import Server
 from tests.support.polling import until
+from tests.support.releases import RELEASES, Release, add_release
 from tests.support.servers import Implementation, call_v3, single_member
 
 DATA = Path(__file__).parent / "data"
@@ -83,13 +85,8 @@ class Recorder(Server):
         self.pack(f"{version}-archive", "archive")
 
 
-def recorded_versions():
-    """Return the releases that this program has recorded."""
-    return sorted(path.name.partition("-")[0] for path in DATA.glob("*-saved.tar.gz"))
-
-
 def main(version, programs):
-    if version in recorded_versions():
+    if version in RELEASES:
         sys.exit(
             f"{version} is already recorded; set the new version in kvd/__init__.py"
         )
@@ -107,6 +104,8 @@ def main(version, programs):
             recorder.record(version)
         finally:
             recorder.kill()
+    commit = subprocess.check_output(["git", "rev-parse", "HEAD"], text=True).strip()
+    add_release(Release(version, commit, NEWEST))
 
 
 if __name__ == "__main__":

@@ -21,10 +21,11 @@ import pytest
 
 from kvd.cli import restore
 from kvd.testing import MemberProcess
-from tests.integration.backup.record_release import BACKUP_KEY, DATA, recorded_versions
+from tests.integration.backup.record_release import BACKUP_KEY, DATA
+from tests.support.releases import versions_since
 from tests.support.servers import try_v3
 
-RECORDED = sorted({"26.12.0", *recorded_versions()})
+RECORDED = versions_since("26.12.0")
 
 
 def request_json(member: MemberProcess, path: str, **fields: object) -> dict[str, Any]:
@@ -91,7 +92,7 @@ def test_data_directory_written_by_an_earlier_release_is_fully_readable(
 @pytest.mark.parametrize(
     ("flags", "color"), [([], b"blue"), (["--to-revision=3"], b"green")]
 )
-@pytest.mark.parametrize("release", ["2.0.0", *RECORDED])
+@pytest.mark.parametrize("release", versions_since("2.0.0"))
 def test_archive_written_by_an_earlier_release_is_restored(
     tmp_path, release, flags, color
 ):

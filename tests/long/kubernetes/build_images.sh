@@ -49,6 +49,9 @@ build_release() {
     git archive --prefix="$1/" "$2" | tar -x -C "$out"
     IMAGE_NATIVE=no build "kvd-$1" "$out/$1"
 }
-build_release 2.0.0 d24a7a5ffcfb26a85e8fdb6720d8c2a0d1bcbd99
-build_release 26.12.0 aaa94ebdd8514913f8372cf983b1ccdb36b5e0bd
+mapfile -t releases < <(sed -n '/^2\.0\.0 /,$p' tests/support/releases.txt)
+for release in "${releases[@]}"; do
+    read -r version commit _ <<< "$release"
+    build_release "$version" "$commit"
+done
 build kvd .

@@ -14,8 +14,7 @@ import re
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from http.client import HTTPException
 from pathlib import Path
 from typing import Self
@@ -30,6 +29,8 @@ from kvd.raft.codec import encode_message
 from kvd.raft.messages import EntryKind, Propose
 from kvd.store.membership.feature_level import NEWEST
 from tests.support import tls_members
+from tests.support.polling import until
+from tests.support.releases import RELEASES
 from tests.support.servers import (
     Server,
     call_v3,
@@ -39,13 +40,6 @@ from tests.support.servers import (
 )
 
 ROOT = Path(__file__).parents[3]
-# The commit, main module and highest feature level of each release.
-RELEASES = {
-    "1.0.0": ("4b0cdd1bf3c257c2e2949f8935ad503342aefd82", "kvd.command", 4),
-    "2.0.0": ("d24a7a5ffcfb26a85e8fdb6720d8c2a0d1bcbd99", "kvd.cli.command", 5),
-    "26.12.0": ("aaa94ebdd8514913f8372cf983b1ccdb36b5e0bd", "kvd.cli.command", 6),
-    "27.1.0": ("682c54fd4af76f6b7eb5a34d20c68f58c615bad7", "kvd.cli.command", 7),
-}
 LATEST_TWO = list(RELEASES)[-2:]
 # Enough for the previous release to compact its log while a member is stopped.
 WRITES_PER_STEP = 150
@@ -55,25 +49,25 @@ VALUE_SIZES = [1 << 20] * 16 + [30_000] * 100 + [100] * 100
 
 
 @attrs.frozen
-class Release:
+class UnpackedRelease:
     """An earlier release, unpacked in ``source``."""
 
     version: str
     source: Path
-    main: str
     feature_level: int
 
     def command(self, *arguments: object) -> list[str]:
         """Return the command line that runs this release's ``kvd``."""
         program = f"import sys; sys.path.insert(0, {str(self.source)!r}); "
-        program += f"from {self.main} import main; main()"
+        module = "kvd.command" if self.version == "1.0.0" else "kvd.cli.command"
+        program += f"from {module} import main; main()"
         return [sys.executable, "-c", program, *map(str, arguments)]
 
 
 class VersionedServer(Server):
     """A member that runs the release in ``previous``, or else the current code."""
 
-    previous: Release | None = None
+    previous: UnpackedRelease | None = None
     certificates: tls_members.CertificateDirectory
 
     def _command(self, file: Path) -> list[str]:
@@ -129,14 +123,6 @@ def assert_requires_authentication(server: VersionedServer) -> None:
     assert "user name is empty" in try_v3(server, "kv/range", key="AA==")["message"]
 
 
-def wait_until(condition: Callable[[], object]) -> None:
-    for _ in range(3000):
-        if condition():
-            return
-        time.sleep(0.05)
-    raise AssertionError("the condition never became true")
-
-
 class Load:
     """
     Writes new keys through both APIs and all members, until it is stopped.
@@ -176,18 +162,18 @@ class Load:
 
     def wait_for_more_writes(self) -> None:
         goal = len(self.revisions) + WRITES_PER_STEP
-        wait_until(lambda: len(self.revisions) >= goal)
+        until(lambda: len(self.revisions) >= goal)
 
 
 @pytest.fixture(params=RELEASES)
-def previous(request, tmp_path) -> Release:
-    commit, main, feature_level = RELEASES[request.param]
+def previous(request, tmp_path) -> UnpackedRelease:
+    version, commit, feature_level = RELEASES[request.param]
     command = ["git", "-C", ROOT, "archive", commit, "kvd", "twisted"]
     archive = subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout
     directory = tmp_path / "previous"
     directory.mkdir()
     subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
-    return Release(request.param, directory, main, feature_level)
+    return UnpackedRelease(version, directory, feature_level)
 
 
 @pytest.fixture
@@ -202,14 +188,16 @@ def servers(tmp_path, previous) -> Iterator[list[VersionedServer]]:
         server.previous, server.certificates = previous, certificates
     start_all(servers)
     try:
-        wait_until(lambda: feature_levels(servers) == {previous.feature_level})
+        until(lambda: feature_levels(servers) == {previous.feature_level})
         enable_authentication(servers[0])
         yield servers
     finally:
         kill_all(servers)
 
 
-def restart(server: VersionedServer, previous: Release | None, load: Load) -> None:
+def restart(
+    server: VersionedServer, previous: UnpackedRelease | None, load: Load
+) -> None:
     """Restart a member with another version, after the others have moved far ahead."""
     assert server.stop() == 0
     load.wait_for_more_writes()
@@ -256,7 +244,7 @@ def test_rolling_upgrade_under_load_loses_no_write_watch_event_or_lease(
                 restart(server, version, load)
                 assert feature_levels(servers) == {previous.feature_level}
             restart(last, None, load)
-            wait_until(lambda: feature_levels(servers) == {NEWEST})
+            until(lambda: feature_levels(servers) == {NEWEST})
             load.wait_for_more_writes()
 
         for numbers in (load.revisions.values(), load.indexes.values()):
@@ -280,7 +268,7 @@ def member_id(server: VersionedServer) -> str:
     return json.loads(server.fetch("/v2/stats/self")[2])["id"]
 
 
-def switch(server: VersionedServer, previous: Release | None) -> None:
+def switch(server: VersionedServer, previous: UnpackedRelease | None) -> None:
     assert server.stop() == 0
     server.previous = previous
     server.start()
@@ -343,7 +331,7 @@ def test_upgraded_cluster_returns_to_the_previous_release_with_its_backup(
     for server in servers:
         server.previous = None
     start_all(servers)
-    wait_until(lambda: feature_levels(servers) == {NEWEST})
+    until(lambda: feature_levels(servers) == {NEWEST})
     kill_all(servers)
 
     first.previous = previous
