@@ -248,7 +248,8 @@ def test_member_without_quorum_responds_like_etcd(failing) -> None:
         for at, server in enumerate(servers):
             if at != survivor:
                 server.kill()
-    time.sleep(3 * ELECTION_MS / 1000)  # wait for check-quorum to make it step down
+    for servers, survivor in zip(failing, last, strict=True):
+        servers[survivor].wait_until_leaderless()
 
     def side(which: int) -> ComparedServer:
         return ComparedServer(failing[which][last[which]].port, names[which])

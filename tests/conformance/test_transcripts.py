@@ -177,8 +177,8 @@ def test_member_and_health_commands_print_the_same_as_etcdctl(operators) -> None
         for operator in operators:
             operator.servers[place].kill()
         if commands is UNAVAILABLE:
-            # wait for the last member to lose its leader
-            time.sleep(3 * ELECTION_MS / 1000)
+            for operator in operators:
+                operator.servers[1].wait_until_leaderless()
         compare(operators, commands)
         if commands is UNAVAILABLE:
             # The errors differ, because etcd makes the client wait.

@@ -152,6 +152,10 @@ class Server(servers.Server):
         name: str = json.loads(body)["name"]
         return name
 
+    def wait_until_leaderless(self) -> None:
+        """Wait until this member has noticed that it has lost its quorum."""
+        until(lambda: not self.leader_name(), self.log_tail)
+
     def cpu_seconds(self) -> float:
         """Return the total CPU time that the process has used, in seconds."""
         with open(f"/proc/{self.pid}/stat", encoding="ascii") as stat:

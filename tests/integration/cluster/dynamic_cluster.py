@@ -239,11 +239,20 @@ class WriteLog:
     values: dict[str, str] = attrs.Factory(dict)
     statuses: dict[int, int] = attrs.Factory(dict)
 
+    def wait_for_more(self) -> None:
+        """Wait until 25 more writes have been acknowledged."""
+
+        def acknowledged() -> int:
+            return self.statuses.get(200, 0) + self.statuses.get(201, 0)
+
+        goal = acknowledged() + 25
+        until(lambda: acknowledged() >= goal, lambda: self.statuses)
+
 
 @contextlib.contextmanager
 def background_writes(servers: Sequence[Server]) -> Iterator[WriteLog]:
     """
-    Write keys to the servers in round-robin order for the duration of the block.
+    Write keys to the servers in round-robin order before, during and after the block.
 
     :param servers: may be modified concurrently, but must never be empty.
     """
@@ -267,7 +276,9 @@ def background_writes(servers: Sequence[Server]) -> Iterator[WriteLog]:
     writer = threading.Thread(target=write)
     writer.start()
     try:
+        written.wait_for_more()
         yield written
+        written.wait_for_more()
     finally:
         stop.set()
         writer.join()

@@ -33,9 +33,9 @@ def grow(tmp_path_factory) -> Iterator[Callable[..., DynamicCluster]]:
     """A factory for running clusters of a given size."""
     made: list[DynamicCluster] = []
 
-    def make(size: int) -> DynamicCluster:
+    def make(size: int, election: dict[str, int] = ELECTION) -> DynamicCluster:
         directory = tmp_path_factory.mktemp("growing")
-        made.append(DynamicCluster(SUBJECT, directory, size, **ELECTION))
+        made.append(DynamicCluster(SUBJECT, directory, size, **election))
         made[-1].start()
         return made[-1]
 
@@ -47,7 +47,8 @@ def grow(tmp_path_factory) -> Iterator[Callable[..., DynamicCluster]]:
 @pytest.fixture(scope="module")
 def three(grow) -> DynamicCluster:
     """A shared cluster. Each test must leave it with three serving members."""
-    return grow(3)
+    # No test kills its leader, and one fails if a busy machine causes an election.
+    return grow(3, {"election-timeout": 5000})
 
 
 def check_counts_toward_quorum(growing: DynamicCluster, server: Server) -> None:
@@ -100,14 +101,12 @@ def test_a_dead_member_is_replaced(three) -> None:
     growing = three
     dead = growing.followers()[0]
     with background_writes(growing.serving) as written:
-        time.sleep(1)
         growing.serving.remove(dead)
         dead.kill()
         shutil.rmtree(dead.options["data-dir"])
         growing.remove(dead.name)
         new = growing.join("m4")
         assert len(growing.members()) == 3
-        time.sleep(0.5)
     for server in growing.servers.values():
         check_writes_present(written, server)
     check_counts_toward_quorum(growing, new)
@@ -148,7 +147,6 @@ def test_force_new_cluster_on_one_member_does_not_disrupt_the_others(grow) -> No
     forced.stop()
     growing.serving.remove(forced)
     with background_writes(growing.serving) as written:
-        time.sleep(0.5)
         forced.options["force-new-cluster"] = True
         forced.start()
         forced.wait_ready()
@@ -158,7 +156,6 @@ def test_force_new_cluster_on_one_member_does_not_disrupt_the_others(grow) -> No
         rest[0].kill()
         rest[0].start()
         rest[0].wait_ready()
-        time.sleep(0.5)
     for server in rest:
         assert server.running
         check_writes_present(written, server)
@@ -225,7 +222,7 @@ def test_adding_member_with_wrong_peer_url_does_not_harm_the_cluster(
             time.sleep(0.7)
             path = f"/v2/members/{notified['id']}"
             # Whatever listens at that URL must not have joined the cluster.
-            assert growing.members()[notified["id"]]["name"] == ""
+            assert growing.members(leader)[notified["id"]]["name"] == ""
             assert growing.change("DELETE", path)[0] == 204
     for server in growing.servers.values():
         check_writes_present(written, server)

@@ -24,7 +24,14 @@ from kvd.api import Config, Embedded, KvdService
 from kvd.embedding import v3_client
 atexit.register(Path("exited").touch)
 application = Application("host")
-config = Config(data_dir=%r, bcrypt_cost=4)
+data_dir, client_url, peer_url = %r
+config = Config(
+    data_dir=data_dir,
+    listen_client_urls=(client_url,),
+    advertise_client_urls=(client_url,),
+    listen_peer_urls=(peer_url,),
+    bcrypt_cost=4,
+)
 member = KvdService(reactor=reactor, config=config, process=Embedded(sys.exit))
 member.setServiceParent(application)
 """
@@ -84,7 +91,8 @@ def run(directory, program, *arguments, **options):
 def run_host(directory, runner, code="", data_dir="data"):
     """Run a host until it has exited, also if it is a daemon."""
     code += REACT if runner == "react" else ""
-    (directory / "host.tac").write_text(APPLICATION % data_dir + code)
+    urls = (f"http://{HOST}:{port}" for port in free_ports(2))
+    (directory / "host.tac").write_text(APPLICATION % [data_dir, *urls] + code)
     done = run(directory, *RUNNERS[runner], "host.tac")
     until((directory / "exited").exists, "the host to run its exit functions")
     assert not (directory / "twistd.pid").exists()

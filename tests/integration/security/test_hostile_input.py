@@ -70,8 +70,19 @@ def test_hostile_input_harms_no_other_client(member, capsys):
     for item in (*attackers, honest):
         item.start()
     time.sleep(SECONDS)
-    for item in (*attackers, honest):
-        item.end()
+
+    def has_seen_enough():
+        # Copy the counts, which the attackers are still changing.
+        names = {name.partition(":")[0] for it in attackers for name in [*it.counts]}
+        tried = all(attack.__name__ in names for attack in (*CLIENT, *SECURE, *PEER))
+        has_failed = any(it.errors for it in (*attackers, honest))
+        return has_failed or (tried and honest.done > SECONDS)
+
+    try:
+        until(has_seen_enough, f"every attack, and honest requests; seed {SEED}")
+    finally:
+        for item in (*attackers, honest):
+            item.end()
     counts = sum((item.counts for item in attackers), Counter())
     with capsys.disabled():
         print(f"\nfuzz, seed {SEED}: {sum(counts.values())} visits")
@@ -79,9 +90,6 @@ def test_hostile_input_harms_no_other_client(member, capsys):
             print(f"  {name}: {count}")
     assert [item.errors for item in attackers] == [[]] * len(attackers), SEED
     assert honest.errors == [], SEED
-    assert honest.done > SECONDS, SEED
-    for attack in (*CLIENT, *SECURE, *PEER):
-        assert any(name.startswith(attack.__name__) for name in counts), counts
     assert member.resident_bytes() - before < GROWTH_BYTES_MAX, SEED
     assert b'"value":"intact"' in member.fetch("/v2/keys/kept")[2]
     assert "Traceback" not in member.final_log(), SEED
