@@ -19,8 +19,19 @@ from pathlib import Path
 import pytest
 
 _CONTEXT = get_context("forkserver")
+# Klein is missing, because it installs the reactor, which members must not share.
 _CONTEXT.set_forkserver_preload(
-    ["kvd.server.service", "kvd.cli.tap", "twisted.scripts._twistd_unix", __name__]
+    [
+        "kvd.cli.command",
+        "kvd.cli.tap",
+        "kvd.server.role",
+        "kvd.server.service",
+        "twisted.scripts.twistd",
+        "twisted.web.server",
+        "twisted.web.template",
+        "werkzeug.routing",
+        __name__,
+    ]
 )
 
 
@@ -89,6 +100,7 @@ def _run(
     directory: Path, options: Sequence[str], environment: dict[str, str], log: str
 ) -> None:
     """Run ``kvd`` in the forked process."""
+    assert "twisted.internet.reactor" not in sys.modules
     os.setsid()
     os.chdir(directory)
     with open(log, "ab") as output, open(os.devnull, "rb") as nothing:

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import attrs
@@ -243,10 +244,10 @@ def parse_console_block(text: str) -> tuple[Line, ...]:
     return tuple(found)
 
 
-def _blocks(document: str) -> Iterator[tuple[str, nodes.comment | nodes.literal_block]]:
-    """Yield a page's comments and code blocks, each with its chapter title."""
-    tree = publish_doctree(
-        (ROOT / document).read_text(encoding="utf-8"),
+@cache
+def _parse(text: str) -> nodes.document:
+    return publish_doctree(
+        text,
         settings_overrides={
             "doctitle_xform": False,
             # Ignore errors about Sphinx-only markup, which the docs build checks.
@@ -254,6 +255,11 @@ def _blocks(document: str) -> Iterator[tuple[str, nodes.comment | nodes.literal_
             "halt_level": 5,
         },
     )
+
+
+def _blocks(document: str) -> Iterator[tuple[str, nodes.comment | nodes.literal_block]]:
+    """Yield a page's comments and code blocks, each with its chapter title."""
+    tree = _parse((ROOT / document).read_text(encoding="utf-8"))
     for node in tree.findall(
         lambda node: isinstance(node, nodes.comment | nodes.literal_block)
     ):

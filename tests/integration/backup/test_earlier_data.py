@@ -14,32 +14,51 @@ from __future__ import annotations
 import json
 import subprocess
 from base64 import b64decode, b64encode
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 from urllib.request import Request, urlopen
 
 import pytest
 
 from kvd.cli import restore
-from kvd.testing import MemberProcess
 from tests.integration.backup.record_release import BACKUP_KEY, DATA
 from tests.support.releases import versions_since
-from tests.support.servers import try_v3
+from tests.support.servers import (
+    Implementation,
+    Server,
+    single_member,
+    start_all,
+    try_v3,
+)
 
 RECORDED = versions_since("26.12.0")
 
 
-def request_json(member: MemberProcess, path: str, **fields: object) -> dict[str, Any]:
+@contextmanager
+def running(directory: Path) -> Iterator[Server]:
+    """Run a member on the data directory ``directory / "data"``."""
+    member = single_member(Implementation.KVD, directory)
+    try:
+        start_all([member])
+        yield member
+    finally:
+        member.kill()
+
+
+def request_json(member: Server, path: str, **fields: object) -> dict[str, Any]:
     body = json.dumps(fields).encode() if fields else None
     with urlopen(Request(f"{member.url}{path}", body)) as response:
         return json.load(response)
 
 
-def value(member: MemberProcess, key: bytes, **fields: object) -> bytes:
+def value(member: Server, key: bytes, **fields: object) -> bytes:
     fields["key"] = b64encode(key).decode()
     return b64decode(request_json(member, "/v3/kv/range", **fields)["kvs"][0]["value"])
 
 
-def assert_has_v3_users_and_history(member: MemberProcess) -> None:
+def assert_has_v3_users_and_history(member: Server) -> None:
     assert request_json(member, "/v3/auth/user/get", name="bob")["roles"] == ["reader"]
     (permission,) = request_json(member, "/v3/auth/role/get", role="reader")["perm"]
     assert b64decode(permission["key"]) == b"color"
@@ -68,7 +87,7 @@ def test_data_directory_written_by_an_earlier_release_is_fully_readable(
         flags = [f"--data-dir={tmp_path}/data", "--bump-revision=0"]
         assert restore.main([f"{tmp_path}/{kind}", *flags]) == 0
 
-    with MemberProcess(directory=tmp_path) as member:
+    with running(tmp_path) as member:
         motto = request_json(member, "/v2/keys/motto")["node"]
         assert (motto["value"], motto["createdIndex"]) == ("after", motto_index)
         assert [
@@ -84,7 +103,8 @@ def test_data_directory_written_by_an_earlier_release_is_fully_readable(
 
         new = b64encode(b"new").decode()
         request_json(member, "/v3/kv/put", key=new, value=new)
-        member.restart()
+        member.kill()
+        start_all([member])
         assert value(member, b"new") == b"new"
         assert value(member, b"count") == b"6"
 
@@ -101,5 +121,5 @@ def test_archive_written_by_an_earlier_release_is_restored(
     (tmp_path / "key").write_text(BACKUP_KEY)
     paths = [f"--data-dir={tmp_path}/data", f"--backup-key-file={tmp_path}/key"]
     assert restore.main([f"{tmp_path}/archive", *paths, *flags]) == 0
-    with MemberProcess(directory=tmp_path) as member:
+    with running(tmp_path) as member:
         assert value(member, b"color") == color
