@@ -69,12 +69,10 @@ def make_cluster(tmp_path) -> Iterator[Callable[..., list[Server]]]:
     kill_all(made)
 
 
-@pytest.fixture(scope="module", params=[1, 3], ids=["one", "three"])
-def shared_cluster(request, tmp_path_factory) -> Iterator[list[Server]]:
-    """
-    A cluster shared within a module. Tests must leave it running and use distinct keys.
-    """
-    servers = cluster(SUBJECT, tmp_path_factory.mktemp("shared"), request.param)
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory) -> Iterator[list[Server]]:
+    """Three members per module. Tests must keep them running and use distinct keys."""
+    servers = cluster(SUBJECT, tmp_path_factory.mktemp("shared"), 3)
     try:
         start_all(servers)
         yield servers

@@ -1,7 +1,7 @@
 """
 Worker roles for the semaphore and the read-write lock, with each kind of client.
 
-The workers take turns over the comma-separated ``KVD_CONTENTION_CLIENTS``.
+``KVD_CONTENTION_CLIENT`` selects the kind.
 """
 
 from __future__ import annotations
@@ -96,8 +96,7 @@ async def contend(work: RoleContext, kind: str) -> None:
                         for _ in steps(work, kind, held):
                             await asyncio.sleep(STEP_SECONDS)
 
-    clients = os.environ.get("KVD_CONTENTION_CLIENTS", ",".join(CLIENTS)).split(",")
-    match clients[work.peers.index(work.name) % len(clients)]:
+    match os.environ.get("KVD_CONTENTION_CLIENT", "twisted"):
         case "sync":
             await deferToThread(with_sync)
         case "aio":

@@ -1,7 +1,7 @@
 """
 Checks the semaphore and the read-write lock under faults, for each client and server.
 
-``make lock-contention`` runs this. ``test_contention.py`` has one mixed run on kvd.
+``make lock-contention`` runs this.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def members(request, tmp_path_factory):
 
 @pytest.mark.parametrize("client", CLIENTS)
 def test_shared_locks_keep_their_guarantees(members, tmp_path, monkeypatch, client):
-    monkeypatch.setenv("KVD_CONTENTION_CLIENTS", client)
+    monkeypatch.setenv("KVD_CONTENTION_CLIENT", client)
     record = run_workers(members, tmp_path, ROLES, SECONDS)
     assert record.broken() == []
     assert check_semaphore(record, SLOTS) + check_read_write_lock(record) == [], (

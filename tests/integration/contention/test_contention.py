@@ -10,7 +10,6 @@ from __future__ import annotations
 import pytest
 
 from tests.integration.conftest import SUBJECT
-from tests.integration.contention import shared_lock_roles
 from tests.integration.contention.checkers import (
     check_barriers,
     check_counter,
@@ -18,8 +17,6 @@ from tests.integration.contention.checkers import (
     check_mutual_exclusion,
     check_observers,
     check_queue,
-    check_read_write_lock,
-    check_semaphore,
 )
 from tests.integration.contention.fault_injection import FAULTS, FaultInjectionRun
 from tests.integration.contention.history_recorder import read_history, read_values
@@ -31,7 +28,6 @@ from tests.integration.contention.settings import (
     SEED,
     all_logged,
 )
-from tests.integration.contention.worker import OLD_PYTHON
 from tests.support.servers import cluster, kill_all, start_all
 
 pytestmark = pytest.mark.slow
@@ -175,13 +171,3 @@ def test_queue_item_that_always_fails_is_moved_to_the_dead_letter_queue(checked_
     put = {note["text"] for note in checked_run.record.of("put")}
     poison = {text for text in put if text.endswith(POISON)}
     assert poison <= set(checked_run.failed()), REPRODUCE
-
-
-@pytest.mark.skipif(bool(OLD_PYTHON), reason="earlier releases lack these recipes")
-def test_semaphore_and_read_write_lock_keep_their_guarantees(members, tmp_path):
-    """These have their own run, because their clients would slow the other recipes."""
-    roles = shared_lock_roles.ROLES
-    record = shared_lock_roles.run_workers(members, tmp_path, roles, SECONDS)
-    assert record.broken() == [], REPRODUCE
-    assert check_semaphore(record, shared_lock_roles.SLOTS) == [], REPRODUCE
-    assert check_read_write_lock(record) == [], REPRODUCE

@@ -29,8 +29,7 @@ from tests.support.writers import Writer, fill, revisions, stored_keys
 pytestmark = pytest.mark.slow
 
 KVCTL = [sys.executable, "-m", "kvd.cli.kvctl", "--no-sync"]
-# Key counts by etcd release: one above and one below the small-store threshold.
-KEYS = {"3.4": SMALL_STORE_KEYS + 2000, "3.5": 1000}
+KEYS = int(os.environ.get("KVD_MOVE_KEYS", "1000"))
 GATEWAY = {"enable-grpc-gateway": True}
 
 
@@ -108,25 +107,23 @@ def check_revisions(source, target):
             assert "compacted" in str(target.fetch("/v3/kv/range", "POST", read)[2])
 
 
-@pytest.mark.parametrize("release", KEYS)
+@pytest.mark.parametrize("release", ["3.4", "3.5"])
 def test_move_between_etcd_and_kvd_works_under_writes_while_leaders_are_killed(
     etcdctl_installed, request, tmp_path, release
 ):
     """
-    The switchover must recheck only recently written keys, not all keys.
+    The switchover of a large store must recheck only recently written keys.
 
     ``pytest -s`` prints its duration, and ``tests/cli/kvctl/commands/move`` asserts a
-    bound in simulated time. Before a release, run this with ``KVD_MOVE_KEYS=100000``,
-    which takes a few minutes.
+    bound in simulated time. ``make large-move`` runs this test with a large store.
     """
     programs = request.getfixturevalue("newer_etcd") if release == "3.5" else None
-    count = int(os.environ.get("KVD_MOVE_KEYS", KEYS[release]))
     old = etcd_cluster(tmp_path / "old", 3, programs)
     new = cluster(Implementation.KVD, tmp_path / "new", 3)
     try:
         start_all(old)
         start_all(new)
-        fill(old[0], count)
+        fill(old[0], KEYS)
         for source, target in ((old, new), (new, old)):
             writer = Writer(source)
             flags = ["--delete-others"] if source is new else []
@@ -136,7 +133,7 @@ def test_move_between_etcd_and_kvd_works_under_writes_while_leaders_are_killed(
                 kill_and_start_the_leader(new, writer)
                 switch(process, log, writer)
             again = re.search(r"v3: (\d+) keys changed after that", log())
-            assert count < SMALL_STORE_KEYS or (again and int(again[1]) < count // 5), (
+            assert KEYS < SMALL_STORE_KEYS or (again and int(again[1]) < KEYS // 5), (
                 log()
             )
             print(
@@ -147,7 +144,7 @@ def test_move_between_etcd_and_kvd_works_under_writes_while_leaders_are_killed(
             assert ("and revisions match" in log()) == (target is new), log()
             keys = stored_keys(source[0])
             assert {api for api, _ in keys} == {2, 3}
-            assert len(keys) > count
+            assert len(keys) > KEYS
             assert stored_keys(target[0]) == keys
             check_revisions(source[0], target[0])
     finally:

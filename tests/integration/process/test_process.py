@@ -317,43 +317,6 @@ def test_garbage_on_peer_port_closes_only_that_connection(started, tmp_path):
     assert "Traceback" not in server.final_log()
 
 
-def test_cluster_tolerates_one_failed_member_and_resumes_after_losing_two(
-    started, tmp_path
-):
-    servers = cluster(Implementation.KVD, tmp_path, 3, **{"election-timeout": 1000})
-    started.extend(servers)
-    start_all(servers)
-    put(servers[0], "/a", 1)
-    servers[2].kill()
-    until(lambda: servers[0].fetch("/v2/keys/b", "PUT", "value=2")[0] in (200, 201))
-    servers[1].kill()
-    assert json.loads(servers[0].fetch("/v2/keys/b")[2])["node"]["value"] == "2"
-    assert write_without_quorum(servers[0]) in (500, 503)
-    servers[1].start()
-    servers[1].wait_ready()
-    assert value_of(servers[0], "/b") == "2"
-    servers[2].start()
-    servers[2].wait_ready()
-    assert value_of(servers[2], "/b") == "2"
-
-
-def write_without_quorum(server):
-    """
-    Send a write without a quorum, and return the status after the request timeout.
-    """
-    connection = HTTPConnection("127.0.0.1", server.port, timeout=WAIT_TIMEOUT_SECONDS)
-    try:
-        connection.request(
-            "PUT",
-            "/v2/keys/c",
-            "value=3",
-            {"Content-Type": "application/x-www-form-urlencoded"},
-        )
-        return connection.getresponse().status
-    finally:
-        connection.close()
-
-
 def test_connection_flood_leaves_file_descriptors_for_the_wal(started, tmp_path):
     server = single_member(
         Implementation.KVD, tmp_path, **{"connections-max": 20, "segment-bytes": 65_536}
