@@ -14,7 +14,7 @@ from pathlib import Path
 
 import attrs
 
-from tests.support.polling import until
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import (
     HOST,
     Implementation,
@@ -226,10 +226,10 @@ def is_voter(server: Server) -> bool:
     return b"\netcd_server_is_learner 0" in body
 
 
-def exit_status(server: Server, seconds: float = CHANGE_SECONDS) -> int:
+def exit_status(server: Server) -> int:
     """Wait for a member to exit by itself, and return its exit status."""
     assert server._process is not None
-    return server._process.wait(seconds)
+    return server._process.wait(WAIT_TIMEOUT_SECONDS)
 
 
 @attrs.define

@@ -304,9 +304,8 @@ def test_garbage_on_peer_port_closes_only_that_connection(started, tmp_path):
     start_all([server])
     for data in (b"GET / HTTP/1.1\r\n\r\n", b"\0\0", b"\0\x08_command\0\x05Hello\0\0"):
         with socket.create_connection(
-            ("127.0.0.1", server.location.peer_port), 5
+            ("127.0.0.1", server.location.peer_port), WAIT_TIMEOUT_SECONDS
         ) as peer:
-            peer.settimeout(WAIT_TIMEOUT_SECONDS)
             peer.sendall(data)
             with contextlib.suppress(ConnectionResetError):
                 if data.startswith(b"GET"):

@@ -147,7 +147,9 @@ def test_member_starts_with_k3s_etcd_configuration(files, tmp_path):
         start_all([server])
         url = f"https://{HOST}:{port}/health"
         context = files.context("anna")
-        with urllib.request.urlopen(url, timeout=10, context=context) as response:
+        with urllib.request.urlopen(
+            url, timeout=WAIT_TIMEOUT_SECONDS, context=context
+        ) as response:
             assert response.status == 200
         assert not is_rejected(server, context)
         assert '"level":"warn"' not in server.wait_for_log("ready to serve")
