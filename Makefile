@@ -285,12 +285,6 @@ bench-crowd: $(TESTS) tools ## serve thousands of well-behaved clients, beside e
 bench-neighbors: $(TESTS) tools ## measure an ordinary client under each attack, beside etcd 3.5
 	@$(BIN)/python -m bench neighbors --build '$(CURRENT)'
 
-bench-replicas: $(TESTS) tools ## measure the leader's CPU time per read and event with read replicas
-	@$(BIN)/python -m bench replicas --build '$(CURRENT)'
-
-bench-wrappers: $(SERVER) ## measure the CPU time that the blocking and asyncio clients add
-	@$(BIN)/python -m bench wrappers
-
 ##@ Generated files and releases
 
 # Run this after adding or changing an option in kvd/config/options.py.

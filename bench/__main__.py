@@ -12,8 +12,6 @@ BENCHMARKS = {
     "instructions": "instructions per request, compared with the baseline",
     "crowd": "thousands of well-behaved clients",
     "neighbors": "an ordinary client during each known attack",
-    "replicas": "the leader's CPU time with read replicas",
-    "wrappers": "the CPU time that the blocking and asyncio clients add",
     "soak": "three members under load and faults, for an hour",
 }
 
