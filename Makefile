@@ -228,6 +228,13 @@ large-queue: $(TESTS) ## fill and drain a queue of 100,000 items, and one of 500
 stable-leader: $(TESTS) tools ## check for elections and errors under saturation and a 1 GB snapshot
 	@$(PYTEST) -s tests/long/stable_leader.py
 
+# The members run the native build if it is current. Select tests with ONLY=EXPRESSION.
+crowd: $(TESTS) ## check that thousands of well-behaved clients get no errors
+	@PYTHONPATH='$(CURRENT)' $(PYTEST) -k '$(ONLY)' tests/long/crowd
+
+neighbors: $(TESTS) ## check that known attacks do not harm an ordinary client
+	@PYTHONPATH='$(CURRENT)' $(PYTEST) -k '$(ONLY)' tests/long/neighbors
+
 large-move: $(TESTS) tools ## migrate 100,000 keys from etcd and back, under load
 	@KVD_MOVE_KEYS=100000 $(PYTEST) -s tests/integration/kvctl/test_move.py
 
@@ -278,12 +285,6 @@ bench: $(TESTS) tools ## benchmark kvd against etcd; options: LARGE=yes, ETCD=DI
 
 bench-check: $(TESTS) ## compare instructions per request with the baseline; needs valgrind
 	@$(BIN)/python -m bench instructions --build '$(CURRENT)'
-
-bench-crowd: $(TESTS) tools ## serve thousands of well-behaved clients, beside etcd 3.5; ONLY=EXPRESSION
-	@$(BIN)/python -m bench crowd --build '$(CURRENT)' --only '$(ONLY)' $(FLAGS)
-
-bench-neighbors: $(TESTS) tools ## measure an ordinary client under each attack, beside etcd 3.5
-	@$(BIN)/python -m bench neighbors --build '$(CURRENT)'
 
 ##@ Generated files and releases
 

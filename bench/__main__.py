@@ -10,8 +10,6 @@ BENCHMARKS = {
     "publish": "the performance page and the chart, from saved results of run",
     "official": "the workloads of etcd's own benchmark tool",
     "instructions": "instructions per request, compared with the baseline",
-    "crowd": "thousands of well-behaved clients",
-    "neighbors": "an ordinary client during each known attack",
     "soak": "three members under load and faults, for an hour",
 }
 

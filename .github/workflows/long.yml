@@ -26,8 +26,8 @@ jobs:
           - target: large-queue
           - target: stable-leader
           - target: on-native ON_NATIVE=tests/integration
-          - target: compiled bench-crowd
-          - target: compiled bench-neighbors
+          - target: compiled crowd
+          - target: compiled neighbors
           - target: bad-network
             packages: nftables
           - target: s3

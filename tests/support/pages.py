@@ -101,11 +101,6 @@ NOT_TYPED: dict[tuple[str, str], str] = {
         "docs/operations/read-replicas.rst",
         "kvctl member add --read-replica replica-1 http://replica-1.example.com:2380",
     ): "uses an example address; test_learners.py runs it with a real one",
-    ("docs/reference/performance.rst", "make bench-crowd"): _LONG,
-    (
-        "docs/reference/performance.rst",
-        "make bench-crowd ONLY='watch grpc|failover'",
-    ): _LONG,
     ("docs/reference/performance.rst", "make bench-check"): _LONG,
     (
         "docs/reference/performance.rst",

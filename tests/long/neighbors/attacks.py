@@ -1,5 +1,5 @@
 """
-The attacks of the noisy-neighbor benchmark. Each one has harmed a version of kvd.
+The attacks of the noisy-neighbor test. Each one has harmed a version of kvd.
 
 An attack is a function that runs until its process is killed. It sends raw HTTP/2
 frames through the fuzzer's client, which obeys flow control and nothing else.
@@ -212,12 +212,7 @@ class Attack:
     needs_large_writes: bool = False
 
 
-def _no_attack(attacker: Attacker) -> None:
-    attacker.wait(float("inf"))
-
-
 ATTACKS = {
-    "none": Attack(_no_attack),
     "simultaneous completion": Attack(simultaneous_completion, has_account=False),
     "scanning transactions": Attack(scanning_transactions),
     "padded watchers": Attack(padded_watchers),

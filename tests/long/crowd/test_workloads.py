@@ -1,15 +1,15 @@
-"""The crowd benchmark counts a client as served only if it got the right data."""
+"""The crowd test counts a client as served only if it got the right data."""
 
 import asyncio
 
 import pytest
 
-from bench.crowd_clients import RequestFailed
-from bench.crowd_workloads import Crowd, Workload, watch
+from tests.long.crowd.clients import RequestFailed
+from tests.long.crowd.workloads import Crowd, Workload, watch
 
 
 def errors_of_watch(*steps: object) -> dict[str, int]:
-    crowd = Crowd(Workload(watch, "grpc", 1, 1), [], [], timeout_seconds=600)
+    crowd = Crowd(Workload(watch, "grpc", 1, 1), [], [])
 
     async def events():
         for step in steps:

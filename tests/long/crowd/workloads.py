@@ -1,4 +1,4 @@
-"""The workloads of the crowd benchmark: many well-behaved clients at the same time."""
+"""The workloads of the crowd test: many well-behaved clients at the same time."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import itertools
 import ssl
-import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from functools import partial
@@ -15,10 +14,17 @@ from random import Random
 import attrs
 from h2.exceptions import ProtocolError
 
-from bench.crowd_clients import PROTOCOLS, Client, GrpcClient, RequestFailed, V2Client
+from tests.long.crowd.clients import (
+    PROTOCOLS,
+    Client,
+    GrpcClient,
+    RequestFailed,
+    V2Client,
+)
 from tests.support.servers import HOST, Server
 
 DIRECTORY = b"/crowd"
+STEP_SECONDS = 120.0  # A client that waits longer for one step is stuck.
 SLOW_READERS = 10  # of each kind: ranges and watches
 SLOW_VALUES = 12  # enough to fill the kernel's buffers
 SLOW_BYTES_PER_SECOND = 125_000
@@ -46,8 +52,8 @@ class Workload:
     @property
     def name(self) -> str:
         return (
-            f"{self.run.__name__.replace('_', '-')} {self.protocol} "
-            f"{self.clients}x{self.value_kib}KiB {self.addresses} {self.target}"
+            f"{self.run.__name__}-{self.protocol}-"
+            f"{self.clients}x{self.value_kib}KiB-{self.addresses}-{self.target}"
         )
 
 
@@ -58,37 +64,28 @@ class Crowd:
 
     :ivar servers: the leader first. The clients use the last one.
     :ivar tls_ports: the TLS client port of each server.
-    :ivar timeout_seconds: a client that takes longer for one step has failed.
-    :ivar started_at: the monotonic time at which the preparations were complete.
     """
 
     workload: Workload
     servers: list[Server]
     tls_ports: list[int]
-    timeout_seconds: float
     errors: Counter[str] = attrs.Factory(Counter)
-    started_at: float = attrs.Factory(time.monotonic)
     value: bytes = attrs.field(init=False)
     _clients: list[Client] = attrs.Factory(list)
 
     def __attrs_post_init__(self) -> None:
         self.value = Random(0).randbytes(self.workload.value_kib << 9).hex().encode()
 
-    async def run(self) -> float:
-        """Run the workload, and return the seconds that it took."""
+    async def run(self) -> None:
         try:
             await self._attempt(self.workload.run(self), None)
-            return time.monotonic() - self.started_at
         finally:
             for client in self._clients:
                 client.close()
 
-    def start_timing(self) -> None:
-        self.started_at = time.monotonic()
-
     async def gather(self, steps: Iterable[Awaitable]) -> list:
         """Run steps concurrently, count their errors, and return the other results."""
-        attempts = [self._attempt(step, self.timeout_seconds) for step in steps]
+        attempts = [self._attempt(step, STEP_SECONDS) for step in steps]
         return list(itertools.chain(*await asyncio.gather(*attempts)))
 
     async def _attempt(self, step: Awaitable, seconds: float | None) -> list:
@@ -152,14 +149,12 @@ async def read(crowd: Crowd) -> None:
     """All clients read the same value."""
     await crowd.publish()
     clients = await crowd.connect_all()
-    crowd.start_timing()
     await crowd.gather(map(crowd.expect_values, clients))
 
 
 async def write(crowd: Crowd) -> None:
     """Each client writes a key of its own."""
     clients = await crowd.connect_all()
-    crowd.start_timing()
     await crowd.gather(
         client.put(b"/bulk/%d" % number, crowd.value)
         for number, client in enumerate(clients)
@@ -169,7 +164,6 @@ async def write(crowd: Crowd) -> None:
 async def watch(crowd: Crowd) -> None:
     """All clients receive the same event."""
     watches = await crowd.gather(map(_start_watch, await crowd.connect_all()))
-    crowd.start_timing()
     await asyncio.gather(
         crowd.publish(), crowd.gather(map(crowd.expect_events, watches))
     )
@@ -253,7 +247,6 @@ async def _fail_over(crowd: Crowd, users: list[str]) -> None:
         await _retry_during_election(partial(crowd.expect_values, client))
 
     watches = await crowd.gather(map(attach, range(crowd.workload.clients)))
-    crowd.start_timing()
     crowd.servers[0].kill()
     await crowd.gather(itertools.starmap(reconnect, enumerate(watches)))
 
@@ -273,7 +266,7 @@ async def failover_users(crowd: Crowd) -> None:
     await _fail_over(crowd, [f"app{n}" for n in range(crowd.workload.clients)])
 
 
-def _workloads() -> Iterator[Workload]:
+def workloads() -> Iterator[Workload]:
     for run, protocol in itertools.product((read, write, watch), PROTOCOLS):
         if protocol == "websocket" and run is not watch:
             continue
@@ -289,6 +282,3 @@ def _workloads() -> Iterator[Workload]:
     yield Workload(failover_tokens, "grpc", 3000, 100, target="follower")
     yield Workload(failover_password, "grpc", 400, 100, target="follower")
     yield Workload(failover_users, "grpc", 300, 100, "one", "follower")
-
-
-WORKLOADS = {workload.name: workload for workload in _workloads()}

@@ -1,5 +1,5 @@
 """
-Well-behaved asyncio clients for the crowd benchmark, one for each protocol.
+Well-behaved asyncio clients for the crowd test, one for each protocol.
 
 Each has one connection, with one request at a time. They are built on sans-IO
 libraries, because grpcio can neither choose its source address nor read slowly.
