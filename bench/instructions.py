@@ -40,7 +40,8 @@ TOTAL = re.compile(r"^(?:summary|totals): (\d+)", re.MULTILINE)
 # GET, and time slices would end after a few requests, depending on the machine's load.
 # This launcher therefore slows the member's clock a hundredfold, and SIGUSR1 stops it.
 # The stopped clock is the CPU time of an idle thread, so reading it costs as many
-# instructions as reading the real one.
+# instructions as reading the real one. It is earlier than the slow clock, so calls that
+# are already due must move back with it, or the scheduler would stay busy forever.
 PROGRAM = """
 import signal, threading, time
 from functools import partial
@@ -49,11 +50,16 @@ idle = threading.Thread(target=threading.Event().wait, daemon=True)
 idle.start()
 clock = partial(lambda: time.monotonic() / 100)
 host.use_monotonic_clock = partial(host.use_monotonic_clock, monotonic=clock)
-def stop_clock(*_):
-    from twisted.internet import reactor
+def stop_clock(reactor):
+    due = [it for it in reactor.getDelayedCalls() if it.getTime() <= reactor.seconds()]
     state = time.clock_gettime, (time.pthread_getcpuclockid(idle.ident),), {}, None
-    reactor.callFromThread(clock.__setstate__, state)
-signal.signal(signal.SIGUSR1, stop_clock)
+    clock.__setstate__(state)
+    for call in due:
+        call.reset(0)
+def on_signal(*_):
+    from twisted.internet import reactor
+    reactor.callFromThread(stop_clock, reactor)
+signal.signal(signal.SIGUSR1, on_signal)
 from kvd.cli.command import main
 main()
 """
