@@ -48,7 +48,6 @@ from tests.simulator.simulated_member import (
     name_of,
     record_of,
 )
-from tests.simulator.space import SecondReleaseQuota
 from tests.simulator.transport import DialingTransport
 from tests.simulator.upgrades import (
     FIRST_RELEASE,
@@ -291,15 +290,17 @@ class CheckedRun(Run):
 
     def _v3_services(self) -> Rpcs:
         """Build the v3 RPC services that the simulated clients use."""
+        # kvd 2.0 counts history against the quota, and never clears an alarm.
+        is_old = self.machine.feature_level_max <= SECOND_RELEASE
         config = attrs.evolve(
             self.config,
+            compact_near_quota=not is_old,
             auth_token_ttl=TOKEN_SECONDS,
             watchers_max=100,
             watch_progress_notify_interval=300,
             quota_backend_bytes=self.owner.tuning.quota_bytes,
         )
-        is_old = self.machine.feature_level_max <= SECOND_RELEASE
-        self.quota = (SecondReleaseQuota if is_old else Quota)(
+        self.quota = Quota(
             config,
             self.node,
             v2=self.v2,
@@ -328,7 +329,8 @@ class CheckedRun(Run):
         )
         self.tokens = api.tokens
         self.quota.collector.stalled_watcher_polls = STALLED_WATCHER_POLLS
-        (self.quota if config.quota_backend_bytes else self.quota.collector).start()
+        has_polls = config.quota_backend_bytes and not is_old
+        (self.quota if has_polls else self.quota.collector).start()
         return api.authorization.wrap_rpcs(api.kv_and_watch_rpcs())
 
     def _start_listener(

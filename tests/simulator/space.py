@@ -1,4 +1,4 @@
-"""A client that writes many times the storage quota, and kvd 2.0's handling of it."""
+"""A client that writes many times the storage quota."""
 
 from __future__ import annotations
 
@@ -9,13 +9,10 @@ from typing import TYPE_CHECKING
 
 from twisted.python.failure import Failure
 
-from kvd.errors import Unavailable, UnavailableReason
-from kvd.frontend.space.alarm import propose_internal
-from kvd.frontend.space.quota import POLL_SECONDS, Quota
+from kvd.frontend.space.quota import POLL_SECONDS
 from kvd.frontend.v3.calls import Caller
 from kvd.store.membership.feature_level import FIRST
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.alarms import NO_SPACE
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf import messages as pb
 from tests.simulator.invariants import Violated
@@ -31,23 +28,6 @@ OVERWRITE = pb.PutRequest(key=b"status", value=VALUE)
 BIG = (b"big/", b"big0")
 DELETE = pb.DeleteRangeRequest(key=b"big/", range_end=b"big0")
 WAIT_SECONDS = 15.0
-
-
-class SecondReleaseQuota(Quota):
-    """Counts history against the quota, and never compacts or clears an alarm."""
-
-    def start(self) -> None:
-        self.collector.start()
-
-    def admit(self, cost: int) -> None:
-        if cost and self._v3.size + cost >= self.bytes_max:
-            alarm = pb.AlarmRequest(
-                action=pb.AlarmRequest.ACTIVATE,
-                memberID=self._member.member_id,
-                alarm=NO_SPACE,
-            )
-            propose_internal(self._member, pb.Request(alarm=alarm))
-            raise Unavailable(UnavailableReason.QUOTA, may_take_effect=False)
 
 
 class SpaceClient(RandomClient):
