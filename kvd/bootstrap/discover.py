@@ -1,13 +1,16 @@
 """Finds the initial members through a discovery service or DNS SRV records."""
 
+# Each kind of discovery is imported only by the members that use it.
+# ruff: noqa: PLC0415
+
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
-from twisted.web.iweb import IAgent
 
 from kvd.base.class_logger import ClassLogger
 from kvd.base.reactor import Reactor
@@ -17,14 +20,18 @@ from kvd.bootstrap.discovery.failures import (
     DuplicateName,
     InitialMembers,
 )
-from kvd.bootstrap.discovery.srv import DnsLookup, SrvDiscovery
-from kvd.bootstrap.discovery.token import MemberRegistry, TokenDiscovery
 from kvd.bootstrap.identity import cluster_token
 from kvd.config import Config
 from kvd.config.values import InitialCluster
 from kvd.errors import ConfigError
 from kvd.replica.storage.persistence import Storage
 from kvd.store.membership.members import derive_member_id
+
+if TYPE_CHECKING:
+    from twisted.web.iweb import IAgent
+
+    from kvd.bootstrap.discovery.srv import DnsLookup, SrvDiscovery
+    from kvd.bootstrap.discovery.token import TokenDiscovery
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -98,7 +105,11 @@ class InitialMemberDiscovery:
         is_retry: bool = False,
         before: Callable[[], Deferred[None]] = lambda: succeed(None),
     ) -> TokenDiscovery:
+        from kvd.bootstrap.discovery.registry import RegistryV2, RegistryV3
+        from kvd.bootstrap.discovery.token import TokenDiscovery
+
         config = self._config
+        kind = RegistryV3 if config.discovery_endpoints else RegistryV2
         urls = config.initial_advertise_peer_urls
         proxy = config.discovery_proxy if config.discovery else ""
         self._log.info(
@@ -108,7 +119,7 @@ class InitialMemberDiscovery:
             proxy=f" via proxy {proxy}" if proxy else "",
         )
         return TokenDiscovery(
-            registry=self._make_registry(),
+            registry=kind(config, self._reactor, self._agent),
             clock=self._reactor,
             url=config.discovery_service,
             member_id=self._member_id(),
@@ -118,16 +129,9 @@ class InitialMemberDiscovery:
             before_register=before,
         )
 
-    def _make_registry(self) -> MemberRegistry:
-        # Import lazily, because only members that use a discovery service need the
-        # client library.
-        from kvd.bootstrap.discovery.registry import RegistryV2, RegistryV3  # noqa: PLC0415
-
-        kind = RegistryV3 if self._config.discovery_endpoints else RegistryV2
-        return kind(self._config, self._reactor, self._agent)
-
     def _make_srv_discovery(self) -> SrvDiscovery:
-        from kvd.bootstrap.discovery.dns_client import DnsClient  # noqa: PLC0415
+        from kvd.bootstrap.discovery.dns_client import DnsClient
+        from kvd.bootstrap.discovery.srv import SrvDiscovery
 
         config = self._config
         self._log.info(

@@ -8,6 +8,9 @@ import attrs
 
 from kvd.base.gocompat.strings import printable
 
+FILE_BYTES_MAX = 64 << 10
+"""The size limit of a configuration file."""
+
 _LOGGED_CHARS_MAX = 100
 
 

@@ -1,5 +1,9 @@
 """Creates a member's components from its configuration and its recovered data."""
 
+# An optional feature is imported where it is created, which create_all() does at
+# startup. See "Imports" in docs/design/architecture.rst.
+# ruff: noqa: PLC0415
+
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
@@ -17,16 +21,7 @@ from kvd.bootstrap.identity import CLUSTER_VERSION, InitialLog
 from kvd.config import Config
 from kvd.config.options import WRITE_BYTES_MAX
 from kvd.errors import ArchiveError, ConfigError
-from kvd.features.audit.log import AuditLog
-from kvd.features.audit.v2 import Audit as AuditOfV2
-from kvd.features.audit.v3 import Audit as AuditOfV3
-from kvd.features.autopilot.member import RunningMember
-from kvd.features.backup.encryption import EncryptingStore, load_key
 from kvd.features.backup.source import BackupSource
-from kvd.features.backup.stores import DirectoryStore, open_store
-from kvd.features.backup.uploader import Uploader
-from kvd.features.ui.member_report import METRICS
-from kvd.features.ui.service import EARLY_REQUEST_PREFIXES, WebUi
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
 from kvd.frontend.admin.versions import version_json
@@ -62,6 +57,10 @@ from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 
 if TYPE_CHECKING:
+    from kvd.features.audit.log import AuditLog
+    from kvd.features.autopilot.member import RunningMember
+    from kvd.features.backup.uploader import Uploader
+    from kvd.features.ui.service import WebUi
     from kvd.net.http.bridge import ResourceBridge
 
 # The base request timeout. As in etcd, two election timeouts are added to it.
@@ -410,6 +409,10 @@ class Components:
         """The uploader for continuous backups, or None if they are disabled."""
         if not self.config.backup_url:
             return None
+        from kvd.features.backup.encryption import EncryptingStore, load_key
+        from kvd.features.backup.stores import DirectoryStore, open_store
+        from kvd.features.backup.uploader import Uploader
+
         try:
             key = load_key(self.config.backup_key_file)
         except ArchiveError as error:
@@ -428,6 +431,8 @@ class Components:
 
     def for_autopilot(self) -> RunningMember:
         """Return the components that autopilot uses."""
+        from kvd.features.autopilot.member import RunningMember
+
         ui = self.web_ui
         return RunningMember(
             config=self.config,
@@ -490,7 +495,9 @@ class Components:
         """The services of the v3 API."""
         environment, audit = self.environment, None
         if self.audit_log is not None:
-            audit = AuditOfV3(self.audit_log, self.v3)
+            from kvd.features.audit.v3 import Audit
+
+            audit = Audit(self.audit_log, self.v3)
             audit.audit_lease_expiry(self._should_audit_expiry)
         context = ServiceContext(
             config=self.config,
@@ -547,7 +554,9 @@ class Components:
         """The HTTP server for clients."""
         audit = None
         if self.audit_log is not None:
-            audit = AuditOfV2(self.audit_log)
+            from kvd.features.audit.v2 import Audit
+
+            audit = Audit(self.audit_log)
             audit.audit_key_expiry(self.v2, self._should_audit_expiry)
         site = self.environment.client_port(
             member=self.member_context,
@@ -561,14 +570,14 @@ class Components:
         )
         site.early = _PROBE_PREFIXES
         if self.web_ui is not None:
-            site.early += EARLY_REQUEST_PREFIXES
+            site.early += self.web_ui.early_request_prefixes
         return site
 
     def _make_routes(self, port: ClientPort) -> ResourceBridge:
         # Importing Klein installs the default reactor. Importing kvd must not, because
         # an application may still want to install another one.
-        from kvd.net.http.bridge import ResourceBridge  # noqa: PLC0415
-        from kvd.server.http_api import HttpApi  # noqa: PLC0415
+        from kvd.net.http.bridge import ResourceBridge
+        from kvd.server.http_api import HttpApi
 
         api = HttpApi(
             port,
@@ -584,6 +593,9 @@ class Components:
         """The web UI, or None if it is disabled."""
         if self.config.ui == "off":
             return None
+        from kvd.features.ui.member_report import METRICS
+        from kvd.features.ui.service import WebUi
+
         return WebUi(
             member=self.member_context,
             port=lambda: self.site,

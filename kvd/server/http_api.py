@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 from klein import Klein
@@ -22,8 +22,6 @@ from werkzeug.exceptions import NotFound
 from kvd.errors import Unavailable
 from kvd.features.backup.routes import BackupApi
 from kvd.features.backup.source import BackupSource
-from kvd.features.backup.uploader import Uploader
-from kvd.features.ui.service import WebUi
 from kvd.features.ui.site import UiApi
 from kvd.features.ui.static_files import redirect_to_ui, should_redirect_to_ui
 from kvd.frontend.admin.debug_vars import handle_debug_vars
@@ -47,6 +45,10 @@ from kvd.net.http.resources import (
     url_map_of,
 )
 from kvd.net.http.screening import may_be_forged_get
+
+if TYPE_CHECKING:
+    from kvd.features.backup.uploader import Uploader
+    from kvd.features.ui.service import WebUi
 
 _READ_METHODS: Final = ("GET", "HEAD")
 

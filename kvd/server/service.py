@@ -36,7 +36,6 @@ from kvd.errors import (
     StorageError,
     UpgradeRequired,
 )
-from kvd.features.audit.log import AuditLog
 from kvd.features.metrics_port import (
     MetricsPort,
     handle_without_raft,
@@ -63,6 +62,7 @@ from kvd.server.root_password import enable_auth, keep_auth_enabled, read_root_p
 from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
 
 if TYPE_CHECKING:
+    from kvd.features.audit.log import AuditLog
     from kvd.features.autopilot.autopilot import Autopilot
 
 _REPAIR_ADVICE: Final = (
@@ -238,7 +238,7 @@ class KvdService(PortService):
             task.cancel()
 
     def _create_autopilot(self) -> Autopilot:
-        from kvd.features.autopilot.autopilot import Autopilot  # noqa: PLC0415 -- lazy
+        from kvd.features.autopilot.autopilot import Autopilot  # noqa: PLC0415 -- optional
 
         environment = self._environment()
         return Autopilot(
@@ -273,6 +273,8 @@ class KvdService(PortService):
         )
 
     def _create_audit_log(self) -> AuditLog:
+        from kvd.features.audit.log import AuditLog  # noqa: PLC0415 -- optional
+
         audit_log = AuditLog(
             self.config.audit_log,
             # With a thread of its own, a hung audit disk cannot block the WAL.

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from functools import cached_property, partial
+from typing import TYPE_CHECKING
 
 import attrs
 
 from kvd.errors import invariant
-from kvd.features.audit.v3 import Audit
 from kvd.frontend.admin.membership import Membership
 from kvd.frontend.admin.status import describe_lagging_disk
 from kvd.frontend.passwords.checks import PasswordChecks
 from kvd.frontend.v3.auth.authorization import Authorization, Tokens
 from kvd.frontend.v3.auth.service import AuthService
-from kvd.frontend.v3.auth.signed_tokens import SignedTokens
 from kvd.frontend.v3.auth.simple_tokens import SimpleTokens
 from kvd.frontend.v3.auth.v2_auth_guard import AuthenticateRoot, V2AuthGuard
 from kvd.frontend.v3.availability import Availability
@@ -36,6 +35,9 @@ from kvd.store.bbolt.export import export_database
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.protobuf.messages import METHODS
 from kvd.store.v2.auth import AuthStore
+
+if TYPE_CHECKING:
+    from kvd.features.audit.v3 import Audit
 
 
 @attrs.frozen(kw_only=True, slots=False, eq=False)
@@ -65,6 +67,8 @@ class V3Api:
         """The provider of auth tokens, either JWT or simple."""
         signing = self.context.config.auth_token
         if signing is not None:
+            from kvd.frontend.v3.auth.signed_tokens import SignedTokens  # noqa: PLC0415
+
             return SignedTokens(signing, wall_time_ns=self.context.wall_time_ns)
         return SimpleTokens(self.context)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
+from importlib import import_module
 from typing import Any, Final, TypeVar
 
 import attrs
@@ -112,6 +113,8 @@ class Autopilot:
             cluster_size=config.intended_voters,
             is_read_replica=config.read_replica,
         )
+        if config.discovery_srv:  # A restarted member may need it only much later.
+            import_module("kvd.bootstrap.discovery.dns_client")
         self._surveyor = PeerSurveyor(
             clock=reactor,
             connect=connect,

@@ -10,7 +10,7 @@ import json
 from base64 import b64encode
 from collections.abc import Iterator
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
 import attrs
@@ -18,7 +18,6 @@ from twisted.internet.defer import Deferred
 
 from kvd.errors import ArchiveError, Unavailable
 from kvd.features.backup.source import BackupSource
-from kvd.features.backup.uploader import Uploader
 from kvd.frontend.client_port import ClientPort
 from kvd.net.http.common_responses import plain_error
 from kvd.net.http.exchange import (
@@ -31,6 +30,9 @@ from kvd.net.http.exchange import (
 from kvd.net.http.long_responses import BodyWriter
 from kvd.replica.spool import Spool, SpoolAborted
 from kvd.store.state_machine import ChecksumSteps
+
+if TYPE_CHECKING:
+    from kvd.features.backup.uploader import Uploader
 
 # A backup stream takes disk space or memory, so both the number of streams and
 # their duration are limited.

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
-from importlib.util import find_spec
+from importlib import import_module
 from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
@@ -92,8 +92,11 @@ def open_store(url: str, environ: Mapping[str, str] = os.environ) -> ObjectStore
     path, bucket, prefix = match.groups()
     if path:
         return DirectoryStore(Path(path))
-    if find_spec("obstore") is None:
-        raise ArchiveError("s3:// needs the s3 extra: pip install 'txkvd[s3]'")
+    try:
+        import_module("obstore.store")  # now, and not when a member becomes the leader
+    except ImportError:
+        advice = "s3:// needs the s3 extra: pip install 'txkvd[s3]'"
+        raise ArchiveError(advice) from None
     return BucketStore(bucket, prefix.strip("/"), environ)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, ClassVar
 
 import attrs
 
@@ -23,13 +23,6 @@ from kvd.health.observations import Metrics
 if TYPE_CHECKING:
     from kvd.features.ui.site import UiApi
 
-EARLY_REQUEST_PREFIXES: Final = (b"GET /ui", b"GET / ")
-"""
-Request-line prefixes of the web UI requests that are served without a leader.
-
-The web UI is most useful when a member cannot reach its peers.
-"""
-
 
 @attrs.define(kw_only=True, slots=False, eq=False)
 class WebUi:
@@ -42,6 +35,10 @@ class WebUi:
     :ivar loop_lag: the longest delay of the event loop.
     :ivar latencies: returns the latency histograms of client requests.
     """
+
+    # The request lines that are served without a leader. The web UI is most useful
+    # when a member cannot reach its peers.
+    early_request_prefixes: ClassVar = (b"GET /ui", b"GET / ")
 
     member: MemberContext
     port: Callable[[], ClientPort]

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from klein import Klein
 from twisted.internet.defer import CancelledError
@@ -23,7 +23,6 @@ from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
 from kvd.base.class_logger import ClassLogger
 from kvd.errors import Unavailable
-from kvd.features.ui.cluster_page import ClusterPage
 from kvd.features.ui.current_user import (
     access_version,
     authenticate_viewer,
@@ -37,6 +36,9 @@ from kvd.net.http.exchange import AnyResponse, Response, StreamedResponse
 from kvd.net.http.long_responses import BodyWriter
 from kvd.net.http.query import parse_query_into
 from kvd.net.http.resources import ResponseResource, endpoint, kvd_request_of
+
+if TYPE_CHECKING:
+    from kvd.features.ui.cluster_page import ClusterPage
 
 _JSON: Final = POLICY + NO_STORE + b"Content-Type: application/json\r\n"
 

@@ -28,6 +28,7 @@ audit log, flow control and draining in the same way for every route.
 
 from __future__ import annotations
 
+import encodings.idna  # noqa: F401 -- or Werkzeug imports it during the first request
 from collections.abc import Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, Final, TypeAlias, TypeVar, cast, overload

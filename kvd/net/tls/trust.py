@@ -19,6 +19,7 @@ from typing import Final
 import attrs
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.backends import default_backend
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
@@ -96,6 +97,7 @@ class Trust:
 
         :raises crypto.Error: OpenSSL rejects one of the anchors.
         """
+        default_backend()  # Otherwise cryptography imports it during a handshake.
         store = context.get_cert_store()
         assert store is not None  # noqa: S101 -- every context has one
         store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)

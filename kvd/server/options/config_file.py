@@ -15,10 +15,9 @@ from typing import Final, Protocol
 
 import yaml
 
-from kvd.config.setting import Setting, quote_for_log
+from kvd.config.setting import FILE_BYTES_MAX, Setting, quote_for_log
 from kvd.errors import ConfigError
 
-BYTES_MAX: Final = 64 << 10
 _DEPTH_MAX: Final = 8
 _NULL: Final = "tag:yaml.org,2002:null"
 _EMPTY_VALUES: Final = frozenset({"", "false", "[]", "{}"})
@@ -85,9 +84,9 @@ def parse_config_file(data: bytes, path: str) -> tuple[dict[str, Setting], list[
     :raises ConfigError: the file is not a valid YAML mapping. The message includes the
         path, line and column.
     """
-    if len(data) > BYTES_MAX:
+    if len(data) > FILE_BYTES_MAX:
         raise ConfigError(
-            f"{path}: the configuration file is larger than {BYTES_MAX} bytes"
+            f"{path}: the configuration file is larger than {FILE_BYTES_MAX} bytes"
         )
     text = _decode_utf8(data, path)
     try:

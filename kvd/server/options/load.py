@@ -32,7 +32,6 @@ from kvd.server.options.checks import (
     cross_option_problems,
     proxy_problems,
 )
-from kvd.server.options.config_file import parse_config_file
 from kvd.server.options.memory_limit import fit_memory_limit
 from kvd.server.options.schemes import scheme_warnings, secure_default_urls
 from kvd.server.options.unsupported_options import (
@@ -206,6 +205,8 @@ class _SettingsCollector:
         return frozenset(unreliable)
 
     def add_file(self, path: str, read_file: Callable[[str], bytes]) -> None:
+        from kvd.server.options.config_file import parse_config_file  # noqa: PLC0415 -- imports YAML
+
         try:
             options, problems = parse_config_file(read_file(path), path)
         except OSError as error:

@@ -9,9 +9,9 @@ from typing import Final
 
 from kvd.base.disk import RealDisk
 from kvd.base.process.cgroup import usable_memory_bytes
+from kvd.config.setting import FILE_BYTES_MAX
 from kvd.errors import StorageError
 from kvd.replica.storage.etcd_files import reject_etcd_files
-from kvd.server.options.config_file import BYTES_MAX
 from kvd.server.options.load import Loaded, load
 
 IDENTITY_FILE: Final = "member/identity"
@@ -53,7 +53,7 @@ def _expand_home(path: str, run_dir: str) -> str:
 
 def _read_file(path: str) -> bytes:
     with open(path, "rb") as file:
-        return file.read(BYTES_MAX + 1)
+        return file.read(FILE_BYTES_MAX + 1)
 
 
 def _default_route_address() -> str:

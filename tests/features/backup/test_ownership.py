@@ -9,7 +9,6 @@ from kvd.features.backup import ownership, schedule
 from kvd.features.backup.claims import DIRECTORY, read_claims
 from kvd.features.backup.planner import RecoveryTarget
 from kvd.features.backup.timelines import archive_exists
-from kvd.server import components
 from kvd.testing.memory import host
 from tests.features.backup.conftest import MemoryStore, checksum
 
@@ -65,7 +64,9 @@ def test_handover_to_the_owner_changes_nothing_on_any_member(start, store):
 
 
 def test_members_report_an_archive_that_they_do_not_share(start, monkeypatch):
-    monkeypatch.setattr(components, "open_store", lambda _: MemoryStore())
+    monkeypatch.setattr(
+        "kvd.features.backup.stores.open_store", lambda _: MemoryStore()
+    )
     live = start(3)
     for _ in range(2):
         live.advance(4)

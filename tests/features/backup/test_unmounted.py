@@ -7,7 +7,6 @@ import pytest
 from kvd.features.backup.planner import LATEST
 from kvd.features.backup.stores import ArchiveUnreachable, open_store
 from kvd.features.backup.timelines import is_archive_directory
-from kvd.server import components
 from tests.features.backup.conftest import checksum, restore
 
 SECONDS = 15  # enough for a check of the claim and a retry
@@ -42,7 +41,7 @@ class Share:
 
 @pytest.fixture(params=["kvd", ""], ids=["subdirectory", "mount point"])
 def share(request, start, tmp_path, monkeypatch):
-    monkeypatch.setattr(components, "open_store", open_store)
+    monkeypatch.setattr("kvd.features.backup.stores.open_store", open_store)
     return Share(tmp_path, request.param)
 
 

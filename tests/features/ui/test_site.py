@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred, fail, maybeDeferred
 
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.features.ui.service import EARLY_REQUEST_PREFIXES
+from kvd.features.ui.service import WebUi
 from tests.features.ui.page import UiPort
 from tests.support.admission import ticking_clock
 
@@ -154,7 +154,7 @@ def test_current_user_endpoint_reports_the_address_of_a_reverse_proxy(page):
 
 def test_ui_serves_cluster_status_but_no_keys_before_a_leader_is_elected():
     page = UiPort(is_open=False)
-    page.site.early = EARLY_REQUEST_PREFIXES
+    page.site.early = WebUi.early_request_prefixes
     assert page.get("/ui/").status == 200
     assert page.get("/", BROWSER).status == 302
     assert page.api("me")["member"] == "default"

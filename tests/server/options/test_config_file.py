@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings, strategies
 
+from kvd.config.setting import FILE_BYTES_MAX
 from kvd.errors import ConfigError
-from kvd.server.options.config_file import BYTES_MAX, parse_config_file
+from kvd.server.options.config_file import parse_config_file
 
 
 def parse_error(data: bytes) -> str:
@@ -128,8 +129,8 @@ def test_a_byte_order_mark_is_skipped():
         (b"a: &x 1\nb: *x", "kvd.yml:2:4: aliases are not supported"),
         (b"[" * 60000, "kvd.yml:1:9: nested too deeply"),
         (
-            b"#" * (BYTES_MAX + 1),
-            f"kvd.yml: the configuration file is larger than {BYTES_MAX} bytes",
+            b"#" * (FILE_BYTES_MAX + 1),
+            f"kvd.yml: the configuration file is larger than {FILE_BYTES_MAX} bytes",
         ),
     ],
 )

@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+import jwt
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
@@ -44,12 +45,9 @@ class SignedTokens:
     def __init__(
         self, settings: TokenSigning, *, wall_time_ns: Callable[[], int]
     ) -> None:
-        import jwt  # noqa: PLC0415 -- only needed for signed tokens
-
         self._settings: Final = settings
         self._wall_time_ns: Final = wall_time_ns
         self._jwt: Final = jwt.PyJWT()
-        self._failure: Final = jwt.PyJWTError
         self._private = _read_key(settings.method, settings.private_key)
         public = _read_key(settings.method, settings.public_key) or self._private
         # Derive the verification key from a private key. An HMAC secret is used as it
@@ -67,7 +65,7 @@ class SignedTokens:
         settings = self._settings
         try:
             token = self._sign(V3Identity("", 0))
-        except (AttributeError, TypeError, ValueError, self._failure):
+        except (AttributeError, TypeError, ValueError, jwt.PyJWTError):
             raise _invalid_key_error(
                 settings.private_key, f"private key for {settings.method}"
             ) from None
@@ -100,7 +98,7 @@ class SignedTokens:
                 algorithms=[self._settings.method],
                 options=_UNCHECKED,  # type: ignore[arg-type]  # valid option names
             )
-        except self._failure:
+        except jwt.PyJWTError:
             return None
         return self._principal_from_claims(claims)
 
@@ -120,8 +118,6 @@ class SignedTokens:
 # The key type depends on the algorithm.
 def _read_key(method: str, path: str) -> Any:  # noqa: ANN401
     """Load a JWT signing key from a file. For a certificate, use its public key."""
-    import jwt  # noqa: PLC0415 -- only needed for signed tokens
-
     if not path:
         return None
     algorithm = jwt.get_algorithm_by_name(method)
