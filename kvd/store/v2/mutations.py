@@ -56,8 +56,7 @@ def set_(store: Store, command: Command, time_ns: int) -> MutationResult:
     if old is not None:
         prev = key_node_view(path, old)
     old_expiration = None if prev is None else prev.expiration_ns
-    node, file = _insert_node(store, parent, name, command, value, old_expiration)
-    store.account(name, old, None)
+    node, file = _insert_node(store, parent, name, command, value, old, old_expiration)
     stats.sets_success += 1
     index = store.index + 1
     event = Event("set", node, prev, index, command.refresh, time_ns)
@@ -93,7 +92,7 @@ def _create_node(store: Store, command: Command, time_ns: int) -> MutationResult
         stats.creates_fail += 1
         return RequestError(ErrorCode.KEY_EXISTS, path, store.index)
     node, file = _insert_node(
-        store, parent, name, command, as_bytes(command.value), None
+        store, parent, name, command, as_bytes(command.value), None, None
     )
     stats.creates_success += 1
     event = Event("create", node, None, store.index + 1, False, time_ns)
@@ -106,10 +105,11 @@ def _insert_node(
     name: str,
     command: Command,
     value: Value,
+    old: File | None,
     old_expiration: int | None,
 ) -> tuple[NodeView, File | None]:
     """
-    Insert a new node into the tree.
+    Insert a new node into the tree, in place of the key ``old`` if there is one.
 
     :returns: the node as clients see it, and its encoded form (None for a directory).
     """
@@ -122,14 +122,14 @@ def _insert_node(
             created=index, modified=index, expiration_ns=expiration, epoch=store.epoch
         )
         parent.put(name, directory)
-        store.account(name, None, directory)
+        store.account(name, old, directory)
     else:
         file = encode_file_node(
             value, created=index, modified=index, expiration_ns=expiration
         )
         shown = view_if_long_value(file, value)
         parent.put(name, file)
-        store.account(name, None, file)
+        store.account(name, old, file)
     store.expiries.move(path, old_expiration, expiration)
     view = NodeView(path, shown, command.dir, expiration, None, index, index)
     return view, file

@@ -63,6 +63,8 @@ _FILE: Final = struct.Struct(">QQq")  # created index, modified index, expiratio
 _MODIFIED: Final = 1
 _EXPIRATION: Final = 2
 FILE_BYTES_MIN: Final = _FILE.size
+_PERMANENT: Final = bytes(8)
+_EXPIRATION_OFFSET: Final = FILE_BYTES_MIN - len(_PERMANENT)
 
 
 def encode_file_node(
@@ -393,7 +395,8 @@ def node_bytes(name: str, node: StoredNode | None) -> int:
         return 0
     size = name_bytes(name)
     if isinstance(node, bytes):
-        ttl_bytes = 0 if file_expiration(node) is None else size + _TTL_BYTES
+        is_permanent = node[_EXPIRATION_OFFSET:FILE_BYTES_MIN] == _PERMANENT
+        ttl_bytes = 0 if is_permanent else size + _TTL_BYTES
         return size + len(node) + _FILE_BYTES + ttl_bytes
     if isinstance(node, DirectoryChain):
         size += directories_bytes(node.nested_names())
