@@ -24,6 +24,8 @@ _CONTEXT.set_forkserver_preload(
     [
         "kvd.cli.command",
         "kvd.cli.tap",
+        "kvd.features.ui.service",
+        "kvd.server.options.config_file",
         "kvd.server.role",
         "kvd.server.service",
         "twisted.scripts.twistd",
