@@ -118,7 +118,7 @@ all-stages: processes lint types imports docs $(if $(CAN_COMPILE),compiled) simu
 processes:
 	@$(MAKE) --no-print-directory cluster
 	@$(MAKE) --no-print-directory integration
-browser: processes
+browser: processes docs
 on-native conformance: browser
 else
 unit-slow integration conformance browser on-native: tools

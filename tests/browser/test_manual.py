@@ -27,8 +27,9 @@ FIRST_RESULTS = {
 
 
 @pytest.fixture(scope="module")
-def manual(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("manual")
+def manual():
+    """The output of ``make docs``, which is built or updated if necessary."""
+    directory = DOCS / "_build" / "html"
     subprocess.run([sys.executable, "-m", "sphinx", "-q", DOCS, directory], check=True)
     return directory
 
