@@ -10,8 +10,13 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-LARGE_BYTES: Final = 1 << 20
-"""Allocations of at least this size use mmap, so freeing them releases the memory."""
+LARGE_BYTES: Final = 2 << 20
+"""
+Allocations of at least this size use mmap, so freeing them releases the memory.
+
+Snapshots, the WAL and appends are handled in pieces of about 1 MiB. Those must stay on
+the heap, since each new mapping would cost a page fault for every 4 KiB.
+"""
 
 KEPT_BYTES: Final = 8 << 20
 """Maximum amount of free memory that malloc keeps at the top of the heap."""

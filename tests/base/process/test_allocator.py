@@ -26,6 +26,15 @@ small = bytearray(100_000)
 del large
 print(resident() - before)
 """
+PIECES = """
+import resource
+configure_malloc()
+before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+for _ in range(100):
+    piece = b"x" * (1 << 20)
+faults = resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before
+print(faults * resource.getpagesize() >> 20)
+"""
 GAPS = """
 small_mib, seconds, calls = map(float, sys.argv[1].split())
 trimmer = HeapTrimmer(iter([0, seconds, 0, 0]).__next__, small_mib * (1 << 20))
@@ -70,3 +79,8 @@ def test_malloc_trim_is_skipped_only_if_process_is_large_and_last_trim_was_slow(
     assert retained_mib("20 0.001 1", GAPS) < 6
     assert retained_mib("20 0.1 100", GAPS) > 16
     assert retained_mib("20 0.1 101", GAPS) < 6
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="asks glibc")
+def test_pieces_of_one_mebibyte_reuse_the_same_pages():
+    assert retained_mib("set", PIECES) < 10
