@@ -13,6 +13,7 @@ K = TypeVar("K", bound=Any)
 V = TypeVar("V")
 
 _RUN_MAX = 1024
+_BUCKET_MAX = 4 * _RUN_MAX
 
 
 class SortedMap(Generic[K, V]):
@@ -314,3 +315,43 @@ class SortedMap(Generic[K, V]):
             self._size -= len(self._keys.pop())
             self._values.pop()
         return bool(self._keys)
+
+
+class BulkSorter(Generic[K, V]):
+    """
+    Collects keys in any order, and sorts them in bulk.
+
+    Inserting a random key into a large :class:`SortedMap` costs a cache miss for most
+    comparisons. Here, each range of keys has a dict, which is sorted only when it is
+    split or drained. No call handles more than 4,096 keys.
+    """
+
+    def __init__(self) -> None:
+        self._buckets: list[dict[K, V]] = [{}]
+        self._starts: list[K] = []  # The lower bound of each bucket but the first.
+
+    def put(self, key: K, value: V) -> None:
+        """Insert a key, or replace its value if it is already present."""
+        at = bisect_right(self._starts, key)
+        bucket = self._buckets[at]
+        bucket[key] = value
+        if len(bucket) == _BUCKET_MAX:
+            runs = _sort_into_runs(bucket)
+            self._buckets[at : at + 1] = [{k: bucket[k] for k in run} for run in runs]
+            self._starts[at:at] = [run[0] for run in runs[1:]]
+
+    def pop(self, key: K) -> V | None:
+        """Remove a key and return its value, or return None if the key is absent."""
+        return self._buckets[bisect_right(self._starts, key)].pop(key, None)
+
+    def drain(self) -> Iterator[tuple[list[K], list[V]]]:
+        """Yield the keys in order and their values, 1 to 1,024 at a time. Call last."""
+        while self._buckets:
+            bucket = self._buckets.pop(0)
+            for run in _sort_into_runs(bucket):
+                yield run, [bucket[key] for key in run]
+
+
+def _sort_into_runs(bucket: dict[K, V]) -> list[list[K]]:
+    keys = sorted(bucket)
+    return [keys[at : at + _RUN_MAX] for at in range(0, len(keys), _RUN_MAX)]

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.base import sorted_map
-from kvd.base.sorted_map import SortedMap
+from kvd.base.sorted_map import BulkSorter, SortedMap
 from kvd.store.state_machine import run_to_completion
 
 REMOVALS = [
@@ -24,6 +26,7 @@ ends = st.one_of(st.none(), numbers)
 def _short_runs():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sorted_map, "_RUN_MAX", 3)
+        patch.setattr(sorted_map, "_BUCKET_MAX", 7)
         yield
 
 
@@ -111,3 +114,18 @@ def test_map_can_be_cleared_incrementally_one_internal_sublist_per_call():
         keys.put(key, None)
     steps = [(keys.free_run(), len(keys)) for _ in range(4)]
     assert steps == [(True, 6), (True, 3), (False, 0), (False, 0)]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_bulk_sorter_drains_the_remaining_keys_in_order(seed):
+    random, sorter, model = Random(seed), BulkSorter(), {}
+    for value in range(random.randrange(300)):
+        key = random.randrange(100)
+        if random.random() < 1 / 3:
+            assert sorter.pop(key) == model.pop(key, None)
+        else:
+            sorter.put(key, value)
+            model[key] = value
+    runs = [list(zip(*run, strict=True)) for run in sorter.drain()]
+    assert [item for run in runs for item in run] == sorted(model.items())
+    assert all(1 <= len(run) <= 3 for run in runs)

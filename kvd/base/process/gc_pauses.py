@@ -21,7 +21,7 @@ YOUNG_MAX: Final = 5_000
 
 _YOUNG_MIN: Final = 300
 
-WORK_SECONDS: Final = 0.15
+WORK_SECONDS: Final = 0.075
 """Force a garbage collection after this many seconds of CPU time without one."""
 
 

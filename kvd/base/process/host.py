@@ -43,10 +43,10 @@ _SWITCH_SECONDS: Final = 0.0005
 # The GC threshold for generation 1, which makes every second collection include it.
 _GC_MIDDLE: Final = 1
 # The GC threshold for generation 2: how many generation 1 collections run between two
-# full ones. A busy member runs five generation 1 collections per second.
-_GC_OLD: Final = 30_000
+# full ones. A busy member runs up to ten generation 1 collections per second.
+_GC_OLD: Final = 60_000
 # How often to check whether a garbage collection is overdue.
-_GC_CHECK_SECONDS: Final = 0.2
+_GC_CHECK_SECONDS: Final = 0.1
 _LAG_SECONDS: Final = exponential_bounds(0.001, 12)
 
 

@@ -31,6 +31,7 @@ from typing import Final
 
 import attrs
 
+from kvd.base.sorted_map import BulkSorter
 from kvd.errors import InvariantViolated, StorageError
 from kvd.store.mvcc.accounts import Accounts
 from kvd.store.mvcc.alarms import Alarms
@@ -297,10 +298,16 @@ class _ItemReader(ChunkReader):
 
 
 class _HistoryLoader:
-    """Rebuilds a store's change log, and the keys that it changes."""
+    """
+    Rebuilds a store's change log, and the keys that it changes.
+
+    The history creates keys in any order, so a new key enters the store only when it is
+    changed again, or in key order at the end.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
+        self._new_keys: BulkSorter[bytes, bytes] = BulkSorter()
         # The revision that is being read, if it has several changes.
         self.change_count = 0
         self.changes = ChangeMap()
@@ -312,11 +319,14 @@ class _HistoryLoader:
         for change in changes:
             if is_deletion(change):
                 key, modified = key_of(change), mod_revision_of(change)
-                _restore_deletion(store, key, change)
+                _restore_deletion(store, key, change, self._current_record(key))
                 changes_keys = True
             else:
                 key, modified, changes_keys = identify_record(change)
-                store.put(key, change, None if changes_keys else store.live.get(key))
+                if changes_keys:
+                    self._new_keys.put(key, change)
+                else:
+                    store.put(key, change, self._current_record(key))
             if modified != store.revision + 1:
                 raise StorageError(
                     "corrupt v3 snapshot: a change has the wrong revision"
@@ -333,6 +343,26 @@ class _HistoryLoader:
                 self.change_count = 0
                 self.changes = ChangeMap()
                 self._key_set_changed = False
+
+    def finish(self) -> Iterator[None]:
+        """Store the keys that were created and not changed again, in steps."""
+        store = self._store
+        for keys, records in self._new_keys.drain():
+            last = store.live.last()
+            if last is None or last < keys[0]:
+                store.append_records(keys, records)
+            else:
+                for key, record in zip(keys, records, strict=True):
+                    store.put(key, record, None)
+            yield
+
+    def _current_record(self, key: bytes) -> bytes | None:
+        """Return a key's record, which is in the store from now on, or None."""
+        record = self._new_keys.pop(key)
+        if record is None:
+            return self._store.live.get(key)
+        self._store.put(key, record, None)
+        return record
 
 
 def decode_snapshot(chunks: Iterable[bytes]) -> Generator[None, None, SnapshotState]:
@@ -391,6 +421,7 @@ def _read_state(source: _ItemReader) -> Generator[None, None, SnapshotState]:
         raise StorageError(
             "corrupt v3 snapshot: the data is incomplete or has trailing bytes"
         )
+    yield from history.finish()
     if state.leases:
         yield from _attach_keys_to_leases(state)
     return state
@@ -448,8 +479,9 @@ def _restore_records(store: Store, contents: list[bytes]) -> None:
     store.append_records(keys, records)
 
 
-def _restore_deletion(store: Store, key: bytes, change: bytes) -> None:
-    before = store.live.get(key)
+def _restore_deletion(
+    store: Store, key: bytes, change: bytes, before: bytes | None
+) -> None:
     if before is not None:
         store.record_deletion(key, before, change)
         store.live.pop(key)

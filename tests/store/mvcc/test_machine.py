@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
+from kvd.base import sorted_map
 from kvd.errors import StorageError
 from kvd.store.mvcc import rpc_errors, snapshot
 from kvd.store.mvcc.records import encode_deletion, encode_record
@@ -448,3 +451,28 @@ def test_reported_database_size_is_never_zero(subject):
     assert subject.v3.database_size > subject.v3.size
     subject.put(b"a", bytes(1 << 20))
     assert subject.v3.database_size == subject.v3.size
+
+
+@pytest.mark.parametrize("compacted", [False, True])
+def test_history_in_random_key_order_is_restored_with_its_sizes(
+    subject, monkeypatch, compacted
+):
+    monkeypatch.setattr(sorted_map, "_RUN_MAX", 3)
+    monkeypatch.setattr(sorted_map, "_BUCKET_MAX", 7)
+    random = Random(0)
+    for step in range(400):
+        key = b"%d" % random.randrange(300)
+        if random.random() < 1 / 5:
+            subject.delete(key)
+        else:
+            subject.put(key, b"v" * step)
+        if compacted and step == 100:
+            subject.compact(subject.v3.revision)
+            subject.collect_all_garbage()
+    restored = subject.restored()
+    restored.collect_all_garbage()
+    for revision in range(100, subject.v3.revision + 1, 7):
+        found, _ = restored.range(b"\0", b"\0", revision=revision)
+        assert found == subject.range(b"\0", b"\0", revision=revision)[0]
+    ours, theirs = subject.v3.reader.store, restored.v3.reader.store
+    assert (theirs.size, theirs.live_size) == (ours.size, ours.live_size)
