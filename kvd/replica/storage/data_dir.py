@@ -63,6 +63,9 @@ class StorageSettings:
     :ivar segment_bytes: the size at which a new WAL segment is started. A small disk
         lowers it.
     :ivar ahead_bytes: how much WAL space to preallocate at a time; 0 disables it.
+    :ivar large_record_bytes: nothing is preallocated while the average WAL record is
+        larger. It would save one small write per record, and may cost as many zeros as
+        the record has bytes.
     :ivar snapshots_keep: the number of snapshots to keep, or 0 for no limit. Fewer are
         kept if they are large.
     :ivar wals_keep: the number of WAL segments above which unneeded ones are deleted,
@@ -74,6 +77,7 @@ class StorageSettings:
     wal_dir: str = ""
     segment_bytes: int = 64 << 20
     ahead_bytes: int = 0
+    large_record_bytes: int = 64 << 10
     snapshots_keep: int = 5
     wals_keep: int = 5
     reserve_bytes: int = 0

@@ -71,7 +71,7 @@ class Wal:
     last segment has any.
 
     Whenever a record does not fit, another ``ahead_bytes`` are preallocated. If that
-    setting is 0, the file grows with each record.
+    setting is 0, or while the records are large, the file grows with each record.
 
     An append or a rename that finds the disk full is undone, and raises ``DiskFull``.
     That step stays ahead of all later ones, so its retry puts the same bytes at the
@@ -110,6 +110,7 @@ class Wal:
         # is none. _UNALLOCATED means that preallocation failed, and is not retried in
         # this segment.
         self._allocated_end = 0
+        self._mean_record_bytes = 0  # A moving average of about the last eight.
         self._keep = settings.wals_keep
         self._random_bytes = random_bytes
         self._segments: list[Segment] = []
@@ -395,8 +396,10 @@ class Wal:
     def _write(self, type_: RecordType, body: bytes) -> None:
         data, chain = self._encode(type_, body)
         file = self._open_file()
+        self._mean_record_bytes += (len(data) - self._mean_record_bytes) // 8
+        is_large = self._mean_record_bytes > self._settings.large_record_bytes
         try:
-            self._append(file, data, self._ahead_bytes)
+            self._append(file, data, 0 if is_large else self._ahead_bytes)
             started_at = self._seconds()
             file.sync()
         except OSError as error:

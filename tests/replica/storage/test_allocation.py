@@ -1,7 +1,7 @@
 """WAL preallocation, and how recovery treats the unused space."""
 
 import errno
-from itertools import pairwise, product
+from itertools import count, pairwise, product
 
 import pytest
 
@@ -151,6 +151,24 @@ def test_more_wal_space_is_preallocated_before_writing_a_record_that_would_not_f
     seen = [calls(machine, lambda: machine.save(state())) for _ in range(20)]
     assert {tuple(item) for item in seen} == {tuple(save), (allocate, *save)}
     assert 1 < seen.count([allocate, *save]) < 5
+
+
+def test_wal_space_is_not_preallocated_while_records_are_large():
+    machine = StorageFixture(ahead_bytes=AHEAD, large_record_bytes=200).open()
+    indexes = count(1, 20)
+
+    def allocations(*, large_every):
+        machine.disk.calls.clear()
+        for number in range(1, 31):
+            first = next(indexes) if large_every and not number % large_every else 0
+            machine.save(state(), entries(first, first + 19) if first else ())
+        return [call for call, _ in machine.disk.calls].count("allocate")
+
+    assert allocations(large_every=0) > 1
+    allocations(large_every=1)
+    assert allocations(large_every=2) == 0, "small records in between change nothing"
+    assert allocations(large_every=0) > 1
+    check_recovers(machine, next(indexes) - 1)
 
 
 def test_unused_preallocated_space_is_truncated_before_a_wal_segment_is_rotated():

@@ -26,6 +26,7 @@ def run_with_power_failures(seed, steps, cut_at):
     machine = StorageFixture(
         segment_bytes=random.choice([1, 300, 1 << 20]),
         ahead_bytes=random.choice([0, 100, 1000]),
+        large_record_bytes=seeded(seed + 1).choice([50, 100, 1 << 20]),
         snapshots_keep=random.choice([0, 1, 2]),
         wals_keep=random.choice([0, 1, 2]),
         reserve_bytes=1000,
@@ -137,6 +138,7 @@ def run_with_disk_faults(seed, steps):
     machine = StorageFixture(
         segment_bytes=random.choice([1, 300, 1 << 20]),
         ahead_bytes=random.choice([0, 100, 1000]),
+        large_record_bytes=seeded(seed + 1).choice([50, 100, 1 << 20]),
         snapshots_keep=random.choice([0, 1, 2]),
         wals_keep=random.choice([0, 1, 2]),
         reserve_bytes=random.choice([0, 200]),
