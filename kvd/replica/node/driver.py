@@ -21,8 +21,10 @@ the next ``Ready``. See ``docs/design/node.rst``.
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from functools import partial
 from typing import Final
 
@@ -64,7 +66,6 @@ from kvd.replica.node.log_compaction import LogCompactor
 from kvd.replica.node.proposals import ProposalTracker
 from kvd.replica.node.raft_traffic import RaftTraffic
 from kvd.replica.node.snapshots import Snapshotter
-from kvd.store.state_machine import RestoreSteps
 
 _log: Final = Logger(__name__)
 READY_ROUNDS_MAX: Final = 8
@@ -425,39 +426,48 @@ class Driver:
         """
         Load the newest durable snapshot, which must match ``meta``, into the store.
         """
+        read_ahead_bytes = self._context.settings.snapshot_read_ahead_bytes
+        if not await self._load_while_reading(meta, read_ahead_bytes):
+            await self._load_while_reading(meta, sys.maxsize)
+
+    async def _load_while_reading(self, meta: SnapshotMeta, ahead_bytes: int) -> bool:
+        """
+        Decode the snapshot a little in each reactor iteration, and then install it.
+
+        A step of decoding cannot wait for the disk, so it starts only once
+        ``ahead_bytes``, or the rest of the file, are in memory.
+
+        :returns: False if decoding failed before the whole file was read. Either a step
+            needed more data, or the file is corrupt, which its last read reports.
+        """
         reader = await self._persistence.open_snapshot()
-        try:
+        with closing(reader):
             invariant(
                 reader.meta.index == meta.index,
                 f"the newest snapshot is at index {reader.meta.index}, expected index "
                 f"{meta.index}",
             )
             chunks: deque[bytes] = deque()
-            while chunk := await reader.read(RESTORE_CHUNK_BYTES):
-                chunks.append(chunk)
-        finally:
-            reader.close()
-        if not await self._restore_incrementally(
-            self._applier.prepare_restore(_drain_chunks(chunks))
-        ):
-            return
-        self.apply_loop.applied_term = meta.term
-        self._snapshots.on_snapshot_loaded(reader.size)
-
-    async def _restore_incrementally(self, restoring: RestoreSteps) -> bool:
-        """
-        Restore the state machines from a snapshot, a little in each reactor iteration.
-
-        :returns: False if the driver stopped before the restore was complete.
-        """
-        while not self.stopped:
-            try:
-                next(restoring)
-            except StopIteration as done:
-                done.value()
-                return True
-            await deferLater(self._clock, 0)
-        return False
+            restoring = self._applier.prepare_restore(_drain_chunks(chunks))
+            is_read = False
+            while not self.stopped:
+                if not is_read and len(chunks) * RESTORE_CHUNK_BYTES < ahead_bytes:
+                    chunks.append(await reader.read(RESTORE_CHUNK_BYTES))
+                    is_read = not chunks[-1]
+                    continue
+                try:
+                    next(restoring)
+                except StopIteration as done:
+                    done.value()
+                    self.apply_loop.applied_term = meta.term
+                    self._snapshots.on_snapshot_loaded(reader.size)
+                    break
+                except StorageError:
+                    if is_read:
+                        raise
+                    return False
+                await deferLater(self._clock, 0)
+        return True
 
     def _log_raft_event(self, notice: RaftEvent) -> None:
         _log.info(
