@@ -139,14 +139,17 @@ def is_log_long(
     entries_max: int,
     bytes_max: int,
     newest_bytes: int,
+    store_bytes: int,
     is_idle: bool,
 ) -> bool:
     """
     Return whether replaying the entries after the newest snapshot would take too long.
 
-    Unlike in etcd, a snapshot holds the whole store, so both limits grow with it.
+    Unlike in etcd, a snapshot holds the whole store, so both limits grow with it. A
+    store that only grows is written each time it has doubled.
 
     :param size: the size of those entries in bytes.
+    :param store_bytes: the size that a snapshot would have now.
     :param is_idle: a snapshot would delay few requests, so it is taken earlier.
     """
     if (
@@ -154,7 +157,7 @@ def is_log_long(
         and newest_bytes <= SMALL_SNAPSHOT_BYTES + AMPLIFICATION_MAX * size
     ):
         return True
-    limit = max(bytes_max, newest_bytes // 2)
+    limit = max(bytes_max, min(newest_bytes, store_bytes // 2))
     return size > (limit // 4 if is_idle else limit)
 
 

@@ -134,12 +134,15 @@ class Snapshotter:
             return SnapshotDecision.SKIP
         size = self._raft.log.bytes_up_to(applied) - self._newest_end
         is_measured, self._usage = usage is not self._usage, usage
+        # Below these limits, the store's size cannot matter and is not worth a call.
+        may_be_long = is_measured or size > self._log_bytes_max
         is_wanted = self.is_out_of_space or is_log_long(
             applied - since,
             size,
             entries_max=self._entries_max,
             bytes_max=self._log_bytes_max,
             newest_bytes=self.newest_bytes,
+            store_bytes=self._applier.snapshot_bytes() if may_be_long else 0,
             is_idle=is_measured and self._is_log_idle(since, size),
         )
         is_awaited = is_repair or self._is_awaited()
@@ -174,14 +177,17 @@ class Snapshotter:
 
     def _is_log_idle(self, since: int, size: int) -> bool:
         """
-        Return whether the Raft log has barely grown for ``IDLE_SECONDS``.
+        Return whether the Raft log has barely grown, and no snapshot was being sent to
+        a follower, for ``IDLE_SECONDS``.
 
         :param since: the index of the newest snapshot.
         :param size: the size of the entries applied after that index.
         """
         now = self._clock.seconds()
         index, before, at = self._idle_since
-        if index != since or size > before + IDLE_BYTES:
+        followers = self._raft.progress.values()
+        is_sending = any(it.state is ProgressState.SNAPSHOT for it in followers)
+        if index != since or size > before + IDLE_BYTES or is_sending:
             self._idle_since = since, size, now
             return False
         return now - at >= IDLE_SECONDS

@@ -1,8 +1,15 @@
 """The disk budget and the snapshot decision, as functions of values."""
 
+from functools import partial
+
 import pytest
 
-from kvd.replica.node.disk_budget import DiskUsage, SnapshotDecision, decide_snapshot
+from kvd.replica.node.disk_budget import (
+    DiskUsage,
+    SnapshotDecision,
+    decide_snapshot,
+    is_log_long,
+)
 
 MIB = 1 << 20
 SKIP, TAKE, WAIT = SnapshotDecision
@@ -27,6 +34,17 @@ def test_budget_does_not_depend_on_how_much_of_it_is_used(usage):
 def test_small_wal_disk_leaves_the_quota_alone():
     usage = disk(512, wal_free=100, wal=28)
     assert (usage.quota_bytes, usage.wal_budget_bytes) == (64 * MIB, 32 * MIB)
+
+
+@pytest.mark.parametrize(
+    ("newest", "store", "limit"),
+    [(0, 500, 32), (400, 400, 200), (400, 600, 300), (400, 5000, 400), (400, 100, 50)],
+    ids=["first", "steady", "growing", "outgrows its log", "shrunk"],
+)
+def test_log_may_reach_half_the_store_but_not_exceed_the_snapshot(newest, store, limit):
+    sizes = {"bytes_max": 32, "newest_bytes": newest, "store_bytes": store}
+    is_long = partial(is_log_long, 1, entries_max=10, is_idle=False, **sizes)
+    assert (is_long(limit), is_long(limit + 1)) == (False, True)
 
 
 CASES = {

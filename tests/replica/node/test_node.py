@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import attrs
 import pytest
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
+from twisted.internet.task import deferLater
 
 from kvd.errors import (
     InvariantViolated,
@@ -45,11 +46,13 @@ from kvd.replica.node.snapshots import FINISH_SECONDS, IDLE_SECONDS, SHORT_BATCH
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import IncrementalApply
+from kvd.store.v2 import snapshot as v2_snapshot
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.replica.node.fakes import (
     SYNC_SECONDS,
     FakeCluster,
     FakeMember,
+    MemoryReader,
     report_free_space,
 )
 from tests.replica.node.node_helpers import learner_9, put, value_of, value_or_none
@@ -884,10 +887,10 @@ def test_snapshots_become_less_frequent_as_the_store_grows():
     for n in range(400):
         cluster.result(put(one, f"/{n}", "x" * 10_000))
     made = one.disk.writers
-    assert made < 20, "one snapshot per 50% growth of the store"
+    assert made < 7, "one snapshot each time the store has doubled"
     assert log_bytes_in_memory(one) < len(one.disk.snapshot[1])
-    for n in range(400):
-        cluster.result(put(one, f"/{n}", "y" * 10_000))
+    for n in range(1000):
+        cluster.result(put(one, f"/{n % 400}", "y" * 10_000))
     assert 1 <= one.disk.writers - made <= 3
 
 
@@ -925,6 +928,24 @@ def test_idle_member_takes_a_snapshot_before_the_log_size_threshold_is_reached()
         cluster.result(put(one, f"/{n}", "y" * 900_000))
     cluster.run(2 * IDLE_SECONDS)
     assert one.disk.writers == 1, "a snapshot at a quarter of the usual threshold"
+
+
+def test_leader_is_not_idle_while_it_sends_a_snapshot():
+    cluster = FakeCluster(3, snapshot_log_bytes=100_000, catchup_entries=0).start()
+    leader, follower = cluster.leader, cluster.followers[0]
+    follower.stop()
+    overwrite_large_store(cluster)
+    write_until_next_snapshot(cluster)
+    overwrite_large_store(cluster, 20)
+    made = leader.disk.writers
+    cluster.network.lost = lambda message: isinstance(message, InstallSnapshot)
+    follower.start()
+    cluster.run(2 * IDLE_SECONDS)
+    assert leader.disk.writers == made
+    cluster.network.lost = lambda _: False
+    leader.node.snapshot_sent(follower.member_id, ok=False)
+    cluster.run(2 * IDLE_SECONDS)
+    assert leader.disk.writers == made + 1
 
 
 def test_snapshot_writing_keeps_pace_with_a_rapidly_growing_raft_log():
@@ -1112,6 +1133,56 @@ def test_snapshot_restore_yields_to_the_reactor():
     assert value_or_none(follower, "/last") == "v"
     cluster.run(2.0)
     assert state_of(follower.v2) == state_of(cluster.leader.v2)
+
+
+def restart_from_a_snapshot(monkeypatch, values):
+    """
+    Restart a member that reads 200 kB ahead in chunks of 10 kB.
+
+    :returns: the member, and for each time that it opened its snapshot, the unread size
+        at each step of decoding.
+    """
+    monkeypatch.setattr(driver, "RESTORE_CHUNK_BYTES", 10_000)
+    monkeypatch.setattr(v2_snapshot, "_NODES_MAX", 4)
+    settings = {"snapshot_log_bytes": 1, "snapshot_read_ahead_bytes": 200_000}
+    cluster = FakeCluster(1, **settings).start()
+    one = cluster[1]
+    for number, value in enumerate(values):
+        cluster.result(put(one, f"/{number}", value))
+    cluster.run(2 * IDLE_SECONDS)
+    one.stop()
+    cluster.run(1.0)
+    meta, content = one.disk.snapshot
+    readers, unread = [], []
+
+    def open_snapshot():
+        readers.append(MemoryReader(one.disk, meta, content))
+        unread.append([])
+        return one.disk.later(readers[-1])
+
+    def pause(*arguments):
+        unread[-1].append(len(readers[-1].left))
+        return deferLater(*arguments)
+
+    one.disk.open_snapshot = open_snapshot
+    monkeypatch.setattr(driver, "deferLater", pause)
+    one.start()
+    cluster.run(3.0)
+    assert all(reader.closed for reader in readers)
+    return one, unread
+
+
+def test_snapshot_is_decoded_while_it_is_read(monkeypatch):
+    values = [f"{number:5000}" for number in range(200)]
+    one, (unread,) = restart_from_a_snapshot(monkeypatch, values)
+    assert unread[0] > len(one.disk.snapshot[1]) - 250_000 > 0
+    assert [value_or_none(one, f"/{n}") for n in range(200)] == values
+
+
+def test_snapshot_with_an_item_above_the_read_ahead_is_read_in_full(monkeypatch):
+    one, (_, unread) = restart_from_a_snapshot(monkeypatch, ["x" * 500_000])
+    assert not any(unread)
+    assert value_or_none(one, "/0") == "x" * 500_000
 
 
 def test_stopping_a_member_aborts_its_snapshot_restore():
