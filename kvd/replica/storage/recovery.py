@@ -142,24 +142,7 @@ def recover(
             "discard an incomplete (torn) write"
         )
     wal = Wal(disk, data.wal_dir, identity, settings, random_bytes)
-    while wal.is_disk_full() and snapshots.purge(is_low=True):
-        pass
-    try:
-        wal.reopen_after_replay(replay, newest.meta.index)
-        # Append a WAL record, even an empty one. Its presence tells the next start that
-        # all earlier records were durable, so that corruption in them is not mistaken
-        # for a torn write.
-        wal.save(EMPTY_SAVE if mark is None else RaftStateRecord(None, (), mark))
-    except (DiskFull, OSError) as error:
-        wal.close_file()
-        why = storage_error_from(error) if isinstance(error, OSError) else error
-        # The free space may not show this shortage. Make space for the next attempt.
-        while isinstance(why, DiskFull) and (
-            snapshots.purge(is_low=True) or wal.purge(newest.meta.index)
-        ):
-            pass
-        raise
-    wal.write_sync_marker()
+    _reopen_wal(wal, replay, snapshots, mark)
     recovered = RecoveredState(
         identity,
         wal.state.hard_state,
@@ -169,6 +152,34 @@ def recover(
         data.backup_of,
     )
     return RecoveryResult(recovered, snapshots, wal)
+
+
+def _reopen_wal(
+    wal: Wal,
+    replay: WalReplay,
+    snapshots: SnapshotDirectory,
+    mark: SnapshotReference | None,
+) -> None:
+    """Open a replayed WAL for appending. A full disk loses its obsolete files."""
+    snapshot_index = snapshots.covered_index
+    while wal.is_disk_full() and snapshots.purge(is_low=True):
+        pass
+    try:
+        wal.reopen_after_replay(replay, snapshot_index)
+        # Append a WAL record, even an empty one. Its presence tells the next start that
+        # all earlier records were durable, so that corruption in them is not mistaken
+        # for a torn write.
+        wal.save(EMPTY_SAVE if mark is None else RaftStateRecord(None, (), mark))
+    except (DiskFull, OSError) as error:
+        wal.close_file()
+        why = storage_error_from(error) if isinstance(error, OSError) else error
+        # The free space may not show this shortage. Make space for the next attempt.
+        while isinstance(why, DiskFull) and (
+            snapshots.purge(is_low=True) or wal.purge(snapshot_index)
+        ):
+            pass
+        raise
+    wal.write_sync_marker()
 
 
 def _check_data_dir_is_new(
