@@ -292,9 +292,12 @@ def measure_sizing(
     with V3Client(first.port) as client:
         add = pb.MemberAddRequest(peerURLs=[_peer_url(second)], isLearner=True)
         client.call("Cluster/MemberAdd")(add)
-    started, leader_seconds = time.monotonic(), first.cpu_seconds()
-    second.start()
-    _wait_for_key(second, pb.RangeRequest(key=key_of(numbers[-1]), serializable=True))
+        started, leader_seconds = time.monotonic(), first.cpu_seconds()
+        second.start()
+        # etcd 3.7.1 may not get ready until an entry follows the snapshot.
+        put = partial(client.call("KV/Put"), new_put(b"/probe"))
+        local_read = pb.RangeRequest(key=key_of(numbers[-1]), serializable=True)
+        _wait_for_key(second, local_read, meanwhile=put)
     yield from _costs("new member", second, started)
     yield "new member, leader's CPU seconds", first.cpu_seconds() - leader_seconds
 
@@ -303,7 +306,11 @@ def _peer_url(member: Server) -> str:
     return str(member.options["listen-peer-urls"])
 
 
-def _wait_for_key(member: Server, request: pb.RangeRequest) -> None:
+def _wait_for_key(
+    member: Server,
+    request: pb.RangeRequest,
+    meanwhile: Callable[[], object] = lambda: None,
+) -> None:
     deadline = time.monotonic() + SIZING_TIMEOUT_SECONDS
     with V3Client(member.port) as client:
         while member.running and time.monotonic() < deadline:
@@ -311,6 +318,7 @@ def _wait_for_key(member: Server, request: pb.RangeRequest) -> None:
                 response = client.call("KV/Range")(request, timeout=5)
                 if pb.RangeResponse.FromString(response).count:
                     return
+            meanwhile()
             time.sleep(0.1)
     raise BenchFailed(f"the member does not serve its data:\n{member.log_tail()}")
 
