@@ -13,8 +13,12 @@ SHELL := /bin/bash
 PYTHON ?=
 VENV := .venv
 BIN := $(VENV)/bin
+# A target depends on the stamp of the packages that it needs (the extras in pyproject.toml).
 SERVER := $(VENV)/server.stamp
-TESTS := $(VENV)/tests.stamp
+LINTERS := $(VENV)/lint.stamp
+SPHINX := $(VENV)/docs.stamp
+TESTS := $(VENV)/test.stamp
+EVERYTHING := $(VENV)/test-all.stamp
 PYTEST := $(BIN)/python -m pytest
 # The number of test processes. Suites that mostly wait for elections and timeouts use
 # more.
@@ -39,7 +43,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # interpreter than it was created with or than PYTHON requests.
 INTERPRETER := $(if $(PYTHON),$(shell command -v $(PYTHON)),$(BIN)/python)
 ifneq ($(shell cat $(VENV)/made 2> /dev/null),$(realpath $(VENV)) $(realpath $(INTERPRETER)))
-.PHONY: $(SERVER) $(TESTS)
+.PHONY: $(SERVER) $(LINTERS) $(SPHINX) $(TESTS) $(EVERYTHING)
 endif
 ENVIRONMENT := PYTHON='$(PYTHON)' $(or $(PYTHON),python3) tools/environment.py $(VENV)
 ENVIRONMENT_INPUTS := constraints.txt pyproject.toml setup.py tools/environment.py
@@ -48,9 +52,17 @@ $(SERVER): $(ENVIRONMENT_INPUTS)
 	@$(ENVIRONMENT)
 	@touch $@
 
-$(TESTS): $(ENVIRONMENT_INPUTS)
-	@$(ENVIRONMENT) --tests
+$(LINTERS) $(SPHINX): $(VENV)/%.stamp: $(ENVIRONMENT_INPUTS)
+	@$(ENVIRONMENT) $*
 	@touch $@ $(SERVER)
+
+$(TESTS): $(ENVIRONMENT_INPUTS)
+	@$(ENVIRONMENT) lint test
+	@touch $@ $(SERVER) $(LINTERS)
+
+$(EVERYTHING): $(ENVIRONMENT_INPUTS)
+	@$(ENVIRONMENT) lint docs test test-all
+	@touch $@ $(SERVER) $(LINTERS) $(SPHINX) $(TESTS)
 
 # The native build of the hot paths (docs/design/native-build.rst), used unless a source is
 # newer.
@@ -85,14 +97,15 @@ native: $(TESTS)
 	@$(BIN)/python -m pip install -q --no-deps --target $(NATIVE) $(NATIVE)/wheel/*.whl
 	@mv $(NATIVE)/begun $(NATIVE)/stamp
 
-format: $(TESTS) ## format the code and apply ruff's automatic fixes
+format: $(LINTERS) ## format the code and apply ruff's automatic fixes
 	@$(BIN)/ruff check -q --fix-only .
 	@$(BIN)/ruff format -q .
 	@$(BIN)/ruff check -q .
 
 # The packages whose tests are in memory and fast. Keep their total under a minute.
 QUICK := raft replica/apply store/v2 store/mvcc store/protobuf store/membership replica/storage replica/node frontend/grpc
-quick: lint imports ## lint and run the fast unit tests, in under a minute
+quick: $(TESTS) ## lint and run the fast unit tests, in under a minute
+	@$(MAKE) --no-print-directory lint imports
 	@$(PYTEST) -n $(WORKERS) -m "not slow" $(QUICK:%=tests/%)
 
 BASIC := unit lint types imports seeds
@@ -103,7 +116,7 @@ test: $(TESTS) ## run the tests that need no root, system packages or compiler
 # Run three stages at a time. Tests of real processes mostly wait, so they start first,
 # next to the CPU-bound stages.
 test-all: ## run make test and all remaining stages, as CI does
-	@$(MAKE) --no-print-directory --jobs=2 tools $(TESTS)
+	@$(MAKE) --no-print-directory --jobs=2 tools $(EVERYTHING)
 	@$(MAKE) --no-print-directory --jobs=3 ALL=yes all-stages
 
 ifdef ALL
@@ -131,12 +144,12 @@ clean: ## remove build output and the virtual environment, but not member data
 
 ##@ Stages of make test
 
-lint: $(TESTS) spelling ## check formatting, lint rules and spelling
+lint: $(LINTERS) spelling ## check formatting, lint rules and spelling
 	@$(BIN)/ruff format --check -q . || \
 		{ $(BIN)/ruff format --check . ; exit 1; }
 	@$(BIN)/ruff check -q .
 
-spelling: $(TESTS) ## check for typos and British spellings with codespell
+spelling: $(LINTERS) ## check for typos and British spellings with codespell
 	@$(BIN)/codespell -q 3 *.rst *.py Makefile .github bench conf deploy docs kvd newsfragments \
 		proto tests tools twisted
 
@@ -171,7 +184,7 @@ cluster: $(TESTS) ## test real three-member clusters with TLS and kill -9
 tools: ## as root on Debian, install the programs that the tests use; otherwise list them
 	@bash tests/tools.sh
 
-coverage: $(TESTS) ## check that the core packages' tests reach 100 % branch coverage
+coverage: $(EVERYTHING) ## check that the core packages' tests reach 100 % branch coverage
 	@rm -f .coverage .coverage.*
 	@$(BIN)/coverage run -m pytest $(UNIT) -m "not ($(SLOW))" $(COMPLETE:%=tests/%)
 	@$(BIN)/coverage combine -q
@@ -179,20 +192,20 @@ coverage: $(TESTS) ## check that the core packages' tests reach 100 % branch cov
 		{ $(BIN)/coverage report; exit 1; }
 	@echo "100 % branch coverage in the core packages"
 
-unit-slow: $(TESTS) ## run the unit tests that are slow, or need root or a system package
+unit-slow: $(EVERYTHING) ## run the unit tests that are slow, or need root or a system package
 	@$(PYTEST) $(UNIT) -m "$(SLOW)"
 
-simulation: $(TESTS) ## run the simulator's scenarios, planted bugs and 250 seeds
+simulation: $(EVERYTHING) ## run the simulator's scenarios, planted bugs and 250 seeds
 	@$(PYTEST) -n $(WORKERS) tests/simulator/scenarios $(ELSEWHERE)
 
-conformance: $(TESTS) ## compare kvd's responses with those of etcd 3.4
+conformance: $(EVERYTHING) ## compare kvd's responses with those of etcd 3.4
 	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/conformance
 
-integration: $(TESTS) ## test real processes with real clients and proxies
+integration: $(EVERYTHING) ## test real processes with real clients and proxies
 	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/integration $(ELSEWHERE) \
 		$(if $(ALL),$(CLUSTER:%=--deselect=%))
 
-browser: $(TESTS) ## test the web UI in Debian's Chromium
+browser: $(EVERYTHING) ## test the web UI in Debian's Chromium
 	@$(PYTEST) -n $(WAITING_WORKERS) $(BY_FILE) tests/browser
 
 # The tests that cover what compilation could break: requests, responses, whole members,
@@ -201,77 +214,77 @@ browser: $(TESTS) ## test the web UI in Debian's Chromium
 # runs on both builds, because the source needs it for branch coverage.
 ON_NATIVE = tests/simulator/scenarios/test_seeds.py tests/conformance tests/integration/process/test_process.py \
 	tests/replica/storage/test_disk.py
-on-native: compiled ## test the native build; choose tests with ON_NATIVE="tests/integration"
+on-native: $(EVERYTHING) compiled ## test the native build; choose tests with ON_NATIVE="tests/integration"
 	@PYTHONPATH=$(CURDIR)/$(NATIVE) KVD_TESTED=compiled $(PYTEST) \
 		-o pythonpath="$(NATIVE) ." -n $(WAITING_WORKERS) $(BY_FILE) $(ON_NATIVE)
 
-docs: $(TESTS) ## build the manual in docs/_build/html
+docs: $(SPHINX) ## build the manual in docs/_build/html
 	@$(BIN)/sphinx-build -q -n -E -W docs docs/_build/html
 	@echo "documentation: docs/_build/html/index.html"
 
 ##@ Long tests
 
 # Not part of make test-all, because it needs the Git history.
-upgrade: $(TESTS) ## upgrade clusters of earlier releases under load, member by member
+upgrade: $(EVERYTHING) ## upgrade clusters of earlier releases under load, member by member
 	@$(PYTEST) tests/long/upgrade
 
-memory-limit: $(TESTS) ## write 20 times the quota to members in 512 MiB cgroups; needs root
+memory-limit: $(EVERYTHING) ## write 20 times the quota to members in 512 MiB cgroups; needs root
 	@$(PYTEST) -s tests/long/memory_cgroup.py
 
 # Scale it down with, for example, QUOTAS=3.
-disk-budget: $(TESTS) ## overwrite a nearly full store during backups and restarts; needs root and weed
+disk-budget: $(EVERYTHING) ## overwrite a nearly full store during backups and restarts; needs root and weed
 	@$(PYTEST) -s tests/long/disk_budget.py
 
-large-queue: $(TESTS) ## fill and drain a queue of 100,000 items, and one of 500 MB
+large-queue: $(EVERYTHING) ## fill and drain a queue of 100,000 items, and one of 500 MB
 	@$(PYTEST) -s tests/long/large_queue.py
 
-stable-leader: $(TESTS) tools ## check for elections and errors under saturation and a 1 GB snapshot
+stable-leader: $(EVERYTHING) tools ## check for elections and errors under saturation and a 1 GB snapshot
 	@$(PYTEST) -s tests/long/stable_leader.py
 
 # The members run the native build if it is current. Select tests with ONLY=EXPRESSION.
-crowd: $(TESTS) ## check that thousands of well-behaved clients get no errors
+crowd: $(EVERYTHING) ## check that thousands of well-behaved clients get no errors
 	@PYTHONPATH='$(CURRENT)' $(PYTEST) -k '$(ONLY)' tests/long/crowd
 
-neighbors: $(TESTS) ## check that known attacks do not harm an ordinary client
+neighbors: $(EVERYTHING) ## check that known attacks do not harm an ordinary client
 	@PYTHONPATH='$(CURRENT)' $(PYTEST) -k '$(ONLY)' tests/long/neighbors
 
-large-move: $(TESTS) tools ## migrate 100,000 keys from etcd and back, under load
+large-move: $(EVERYTHING) tools ## migrate 100,000 keys from etcd and back, under load
 	@KVD_MOVE_KEYS=100000 $(PYTEST) -s tests/integration/kvctl/test_move.py
 
 # MINUTES=5 make soak is a short run with one fault of each kind.
-soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
+soak: $(EVERYTHING) tools ## run three members under load and faults, alongside etcd; MINUTES=60
 	@$(BIN)/python -m bench soak --build '$(CURRENT)' --minutes $(or $(MINUTES),60)
 
 # Continues after a finding, and saves its case in build/fuzz.
-fuzz: $(TESTS) ## search for clients that stall or exhaust a member; MINUTES=60, SEED=N
+fuzz: $(EVERYTHING) ## search for clients that stall or exhaust a member; MINUTES=60, SEED=N
 	@$(BIN)/python -m tests.fuzzer --minutes $(or $(MINUTES),60) $(SEED:%=--seed %)
 
 PLANTED := free-end-stream watcher-keeps-request limit-only-at-headers \
 	event-charged-per-stream backlog-blocks-connection
-fuzz-planted: $(TESTS) ## check that the fuzzer finds five planted bugs; MINUTES=30, SEED=N
+fuzz-planted: $(EVERYTHING) ## check that the fuzzer finds five planted bugs; MINUTES=30, SEED=N
 	@$(BIN)/python -m tests.fuzzer $(PLANTED:%=--plant %) --minutes $(or $(MINUTES),30) \
 		$(SEED:%=--seed %)
 
-bad-network: $(TESTS) tools ## run every recipe behind one address while members fail; needs root and nft
+bad-network: $(EVERYTHING) tools ## run every recipe behind one address while members fail; needs root and nft
 	@unshare --net --mount --pid --fork --kill-child --mount-proc \
 		$(PYTEST) -s tests/long/bad_network.py
 
-lock-contention: $(TESTS) tools ## all clients contend for locks and semaphores on kvd and etcd, under faults
+lock-contention: $(EVERYTHING) tools ## all clients contend for locks and semaphores on kvd and etcd, under faults
 	@$(PYTEST) tests/integration/contention/mixed_clients.py tests/integration/contention/shared_locks.py
 
 # Not part of make test-all, because Debian has no S3 server. conda-forge has seaweedfs.
-s3: $(TESTS) ## test continuous backup against SeaweedFS; needs weed in PATH
+s3: $(EVERYTHING) ## test continuous backup against SeaweedFS; needs weed in PATH
 	@$(PYTEST) tests/long/s3
 
 # Run as root, with the tools that CONTRIBUTING.rst lists. On a busy machine, raise
 # ELECTION_TIMEOUT (in milliseconds). Select tests with ONLY=EXPRESSION.
-kubernetes: $(TESTS) tools ## test the image and the Helm chart on a single-node Kubernetes
+kubernetes: $(EVERYTHING) tools ## test the image and the Helm chart on a single-node Kubernetes
 	@bash tests/long/kubernetes/build_images.sh
 	@bash tests/long/kubernetes/isolate.sh $(PYTEST) -s -k '$(ONLY)' tests/long/kubernetes
 
 # Run as root. Not part of make test-all, because it needs minutes, the default ports and
 # the network.
-fresh: $(TESTS) ## follow the installation and recovery guides on a clean Debian 12 and 13
+fresh: $(EVERYTHING) ## follow the installation and recovery guides on a clean Debian 12 and 13
 	@$(PYTEST) -x tests/long/fresh
 
 ##@ Benchmarks (python -m bench)
@@ -279,11 +292,11 @@ fresh: $(TESTS) ## follow the installation and recovery guides on a clean Debian
 # ETCD="/usr/bin /opt/etcd-3.5" compares with these releases. LARGE=yes uses a million
 # keys. BENCHMARK=/opt/etcd/benchmark runs the workloads of etcd's own tool instead.
 # FLAGS="--quick --only watch" is passed on.
-bench: $(TESTS) tools ## benchmark kvd against etcd; options: LARGE=yes, ETCD=DIRECTORIES, BENCHMARK=PATH
+bench: $(EVERYTHING) tools ## benchmark kvd against etcd; options: LARGE=yes, ETCD=DIRECTORIES, BENCHMARK=PATH
 	@$(BIN)/python -m bench $(if $(BENCHMARK),official $(BENCHMARK),run $(LARGE:%=--large)) \
 		--build '$(CURRENT)' $(ETCD:%=--etcd %) $(FLAGS)
 
-bench-check: $(TESTS) ## compare instructions per request with the baseline; needs valgrind
+bench-check: $(EVERYTHING) ## compare instructions per request with the baseline; needs valgrind
 	@$(BIN)/python -m bench instructions --build '$(CURRENT)'
 
 ##@ Generated files and releases
@@ -300,7 +313,7 @@ stubs: $(TESTS) ## regenerate the type stubs of the blocking and asyncio clients
 
 # Takes four minutes, and needs fonts-inter and fonts-jetbrains-mono to look right. The
 # members' data is in memory, so that a slow disk does not show in the screenshot.
-picture: $(TESTS) tools ## retake the web UI screenshot for the README and the manual
+picture: $(EVERYTHING) tools ## retake the web UI screenshot for the README and the manual
 	@KVD_REWRITE=1 $(PYTEST) --basetemp=/dev/shm/kvd-picture tests/browser/test_screenshot.py
 	@rm -rf /dev/shm/kvd-picture
 
@@ -308,7 +321,8 @@ picture: $(TESTS) tools ## retake the web UI screenshot for the README and the m
 RESOLVED := build/constraints
 constraints: ## update the pinned dependency versions in constraints.txt; needs Python 3.11
 	@$(or $(PYTHON),python3.11) -m venv --clear $(RESOLVED)
-	@$(RESOLVED)/bin/python -m pip install -q --no-compile --upgrade setuptools '.[test]'
+	@$(RESOLVED)/bin/python -m pip install -q --no-compile --upgrade setuptools \
+		'.[lint,docs,test,test-all]'
 	@{ grep '^#' constraints.txt; \
 		$(RESOLVED)/bin/python -m pip freeze --all --exclude pip --exclude txkvd; \
 		} > $(RESOLVED)/constraints.txt
@@ -316,7 +330,7 @@ constraints: ## update the pinned dependency versions in constraints.txt; needs 
 	@rm -rf $(RESOLVED)
 	@echo "updated constraints.txt; run make test-all before you commit it"
 
-news: $(TESTS) ## preview the release notes of the next release
+news: $(SPHINX) ## preview the release notes of the next release
 	@$(BIN)/towncrier build --draft --version next
 
 deb: compiled ## build a Debian package for this machine's Debian release
@@ -332,12 +346,12 @@ RELEASE_CHECKS = test-all 'on-native ON_NATIVE=tests/integration' upgrade s3 bad
 # Run as root, with the tools that CONTRIBUTING.rst lists. The results are kept for each
 # version, so a second run continues with the checks that have not passed. As in CI, a
 # skipped test fails, but the native build is optimized.
-release-checks: $(TESTS) ## run all checks of a release, or resume them; AGAIN="soak fuzz" repeats some
+release-checks: $(EVERYTHING) ## run all checks of a release, or resume them; AGAIN="soak fuzz" repeats some
 	@CI=true KVD_OPTIMIZE=2 $(BIN)/python tools/checks.py build/release-checks/$(VERSION) \
 		--resume --again='$(AGAIN)' $(RELEASE_CHECKS)
 	@echo "all checks passed; finish the release with make fixtures"
 
-fixtures: $(TESTS) ## record this release's data directory, backups and archive for the tests
+fixtures: $(EVERYTHING) ## record this release's data directory, backups and archive for the tests
 	@$(BIN)/python -m tests.integration.backup.record_release $(VERSION) $(BIN)
 
 # Run as root. Needs debootstrap, the network, and half an hour on two cores.

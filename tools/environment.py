@@ -1,19 +1,19 @@
 """
-Creates the virtual environment in which ``create_environment`` runs kvd and its tests.
+Creates the virtual environment in which ``make`` runs kvd and its tests.
 
-``create_environment`` runs this script with any available Python, even one that is too
-old for kvd::
+``make`` runs this script with any available Python, even one that is too old for kvd::
 
-    python3 tools/environment.py .venv [--tests]
+    python3 tools/environment.py .venv [EXTRA ...]
 
 The ``PYTHON`` environment variable selects the interpreter. An existing environment is
 recreated if it is incomplete, has been moved, or its interpreter is missing or too old.
 Finally, the script writes the environment's path and interpreter to the file ``made``,
-which ``create_environment`` checks to decide whether to run it again.
+which ``make`` checks to decide whether to run it again.
 """
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import shutil
@@ -137,9 +137,9 @@ def run(command: list[str], log: str) -> bool:
     return done.returncode == 0
 
 
-def create_environment(directory: str, wanted: str, for_tests: bool) -> None:
+def create_environment(directory: str, wanted: str, extras: list[str]) -> None:
     """
-    Create or repair the environment, and install kvd in editable mode.
+    Create or repair the environment, and install kvd in editable mode with extras.
 
     The dependencies get the versions that ``constraints.txt`` pins.
 
@@ -163,12 +163,12 @@ def create_environment(directory: str, wanted: str, for_tests: bool) -> None:
             raise SetupError(
                 f"{output_text}\ncannot create {directory}; see the output above"
             )
-    what = "kvd and its test dependencies" if for_tests else "kvd"
-    print(f"installing {what} into {directory} ...", flush=True)
+    suffix = f"[{','.join(extras)}]" if extras else ""
+    print(f"installing kvd{suffix} into {directory} ...", flush=True)
     python = os.path.join(directory, "bin", "python")
     log = os.path.join(directory, "install.log")
     pip = [python, "-m", "pip", "install", "-q", "--no-compile", "-c", CONSTRAINTS]
-    kvd = ["--no-build-isolation", "-e", ".[test]" if for_tests else "."]
+    kvd = ["--no-build-isolation", "-e", f".{suffix}"]
     if not (run([*pip, "setuptools>=77"], log) and run([*pip, *kvd], log)):
         with open(log, errors="replace") as file:
             raise SetupError(f"{file.read()}\ncannot install kvd; see the output above")
@@ -181,9 +181,10 @@ def create_environment(directory: str, wanted: str, for_tests: bool) -> None:
 
 if __name__ == "__main__":
     try:
-        create_environment(
-            sys.argv[1], os.environ.get("PYTHON", ""), "--tests" in sys.argv
-        )
+        # Parallel make may need two sets of extras, but pip must not run twice at once.
+        with open(__file__, "r+") as lock:  # NFS locks only what is open for writing.
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            create_environment(sys.argv[1], os.environ.get("PYTHON", ""), sys.argv[2:])
     except KeyboardInterrupt:
         sys.exit("interrupted; run make again to resume")
     except (SetupError, subprocess.CalledProcessError) as error:

@@ -13,6 +13,7 @@ import sys
 import textwrap
 import tomllib
 from collections.abc import Iterable
+from itertools import chain
 from pathlib import Path
 
 import pytest
@@ -363,7 +364,7 @@ def test_every_deploy_file_named_in_the_docs_exists():
 def test_every_dependency_is_explained_in_the_design_docs():
     text = (ROOT / "docs" / "design" / "dependencies.rst").read_text(encoding="utf-8")
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    required = project["dependencies"] + project["optional-dependencies"]["test"]
+    required = chain(project["dependencies"], *project["optional-dependencies"].values())
     names = [re.match(r"[\w.-]+", requirement)[0] for requirement in required]
     assert len(names) > 15
     assert [name for name in names if f"``{name}``" not in text] == []

@@ -143,10 +143,11 @@ def test_constraints_pin_every_dependency_to_an_allowed_version():
     pairs = [line.split("==") for line in lines if not line.startswith("#")]
     pins = {canonicalize_name(name): version for name, version in pairs}
     metadata = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    extras = metadata["project"]["optional-dependencies"]
     required = [
         *metadata["build-system"]["requires"],
         *metadata["project"]["dependencies"],
-        *metadata["project"]["optional-dependencies"]["test"],
+        *(line for extra in extras.keys() - {"chart"} for line in extras[extra]),
     ]
     for requirement in map(Requirement, required):
         pin = pins.get(canonicalize_name(requirement.name))
