@@ -20,6 +20,8 @@ SPHINX := $(VENV)/docs.stamp
 TESTS := $(VENV)/test.stamp
 EVERYTHING := $(VENV)/test-all.stamp
 PYTEST := $(BIN)/python -m pytest
+# The tests in tests/long may take any time, and so may these (tests/support/hangs.py).
+large-move lock-contention picture: export KVD_HANG_SECONDS := 0
 # The number of test processes. Suites that mostly wait for elections and timeouts use
 # more.
 WORKERS ?= 2

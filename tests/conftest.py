@@ -15,6 +15,7 @@ from twisted.python.failure import Failure
 import kvd.base.value_class
 from kvd.base.process.gc_pauses import YOUNG_MAX
 from kvd.base.process.logs import is_compiled
+from tests.support import hangs
 
 # Disable Hypothesis's timing checks, so that a busy machine cannot fail a test.
 settings.register_profile(
@@ -30,6 +31,10 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 # The Makefile sets KVD_TESTED to "compiled" when it tests the native build.
 if (os.environ.get("KVD_TESTED") == "compiled") != is_compiled():
     raise pytest.UsageError(f"tests found {kvd.base.value_class.__file__}")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(hangs)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

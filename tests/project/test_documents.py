@@ -364,7 +364,9 @@ def test_every_deploy_file_named_in_the_docs_exists():
 def test_every_dependency_is_explained_in_the_design_docs():
     text = (ROOT / "docs" / "design" / "dependencies.rst").read_text(encoding="utf-8")
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    required = chain(project["dependencies"], *project["optional-dependencies"].values())
+    required = chain(
+        project["dependencies"], *project["optional-dependencies"].values()
+    )
     names = [re.match(r"[\w.-]+", requirement)[0] for requirement in required]
     assert len(names) > 15
     assert [name for name in names if f"``{name}``" not in text] == []

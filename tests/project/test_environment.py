@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import tomllib
@@ -136,6 +137,23 @@ def test_make_rechecks_the_virtualenv_after_its_inputs_or_its_directory_change(
     other = interpreter(tmp_path, "other", "3.12")
     assert "environment.py" in plan(directory, f"PYTHON={other}")
     assert "environment.py" in plan(directory.rename(tmp_path / "renamed"))
+
+
+@pytest.mark.parametrize(
+    ("target", "extras"),
+    [
+        ("run", ""),
+        ("lint", "lint"),
+        ("docs", "docs"),
+        ("test", "lint test"),
+        ("browser", "lint docs test test-all"),
+    ],
+)
+def test_make_installs_only_what_a_target_needs(tmp_path, target, extras):
+    command = ["make", "--dry-run", target, f"VENV={tmp_path}"]
+    environ = {"PATH": os.environ["PATH"]}  # without the flags of an outer make
+    plan = subprocess.check_output(command, cwd=ROOT, env=environ, text=True)
+    assert re.findall(rf"environment.py {tmp_path} ?(.*)", plan) == [extras]
 
 
 def test_constraints_pin_every_dependency_to_an_allowed_version():
