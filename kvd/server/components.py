@@ -501,7 +501,7 @@ class Components:
             audit.audit_lease_expiry(self._should_audit_expiry)
         context = ServiceContext(
             config=self.config,
-            member=self.node,
+            node=self.node,
             store=self.v3,
             quota=self.quota,
             clock=environment.reactor,

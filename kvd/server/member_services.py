@@ -166,7 +166,7 @@ class RaftService(Service):
     is loaded.
     """
 
-    _member: Components
+    _components: Components
     _on_load_failed: Callable[[Failure], None]
 
     def __attrs_post_init__(self) -> None:
@@ -175,7 +175,7 @@ class RaftService(Service):
 
     def startService(self) -> None:
         super().startService()
-        self._loading = self._member.node.start().addErrback(self._on_load_failed)
+        self._loading = self._components.node.start().addErrback(self._on_load_failed)
 
     def when_loaded(self) -> Deferred[None]:
         """Return a Deferred that fires once the snapshot has loaded, or failed to."""
@@ -184,10 +184,10 @@ class RaftService(Service):
     def abort(self) -> None:
         """Stop the node ahead of its users, so that their requests fail at once."""
         # The node itself may be reporting the failure, so let that call return first.
-        self._member.environment.reactor.callLater(0, self._stop_node)
+        self._components.environment.reactor.callLater(0, self._stop_node)
 
     def _stop_node(self) -> Deferred[list[None]]:
-        self._node_stopped = self._node_stopped or self._member.node.stop()
+        self._node_stopped = self._node_stopped or self._components.node.stop()
         return self._node_stopped
 
     def stopService(self) -> Deferred[None]:
@@ -196,12 +196,12 @@ class RaftService(Service):
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
-        node = self._member.node
+        node = self._components.node
         served = node.applied_index
         while node.saved_index < served and self._node_stopped is None:
             if node.driver.is_wal_full:  # Space may never come. A quorum has the rest.
                 break
-            await deferLater(self._member.environment.reactor, _POLL_SECONDS)
+            await deferLater(self._components.environment.reactor, _POLL_SECONDS)
         await self._stop_node()
         await self._loading
 
@@ -210,19 +210,19 @@ class RaftService(Service):
 class KleinApiService(Service):
     """Serves the Klein resources and gRPC on the client ports, and in-process calls."""
 
-    _member: Components
+    _components: Components
     _ports: ListenerGroup
     _tls: TlsPort
     _calls: CallQueue
 
     def startService(self) -> None:
         super().startService()
-        member = self._member
-        member.password_threads.start()
-        member.v3_api.start()
-        member.start_memory_backstop()
-        self._ports.accept(member.site)
-        self._calls.connect(member.site)
+        components = self._components
+        components.password_threads.start()
+        components.v3_api.start()
+        components.start_memory_backstop()
+        self._ports.accept(components.site)
+        self._calls.connect(components.site)
 
     def stopService(self) -> Deferred[None]:
         """Close the ports, and finish the requests in flight."""
@@ -230,20 +230,20 @@ class KleinApiService(Service):
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
-        member, site = self._member, self._member.site
+        components, site = self._components, self._components.site
         self._calls.close()
         await self._ports.close(accept_backlog=site.is_open)
         if site.is_open and not site.has_failed:
             await self._wait_for_handshakes()
         await site.drain(DRAIN_SECONDS)
-        member.memory_backstop.stop()
+        components.memory_backstop.stop()
         # A member that is still the leader needs its leases for the last requests.
-        member.v3_api.stop()
-        member.password_threads.stop()
+        components.v3_api.stop()
+        components.password_threads.stop()
 
     async def _wait_for_handshakes(self) -> None:
         """Let clients finish their TLS handshakes, which a request follows at once."""
-        clock = self._member.environment.reactor
+        clock = self._components.environment.reactor
         deadline = clock.seconds() + LAST_REQUEST_SECONDS
         while self._tls.pending_handshake_count and clock.seconds() < deadline:
             await deferLater(clock, _POLL_SECONDS)
@@ -253,7 +253,7 @@ class KleinApiService(Service):
 class LeadershipService(Service):
     """Transfers leadership at a stop, so that the cluster needs no election."""
 
-    _member: Components
+    _components: Components
     _has_failed: Callable[[], bool]
 
     def stopService(self) -> Deferred[None]:
@@ -261,7 +261,7 @@ class LeadershipService(Service):
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
-        node, backup = self._member.node, self._member.uploader
+        node, backup = self._components.node, self._components.uploader
         if self._has_failed():
             return
         if backup is not None:

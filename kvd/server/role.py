@@ -94,7 +94,7 @@ class MemberOrProxyService(MultiService):
     _warnings: Sequence[str] = ()
     _source: str = ""
     _disk: Disk = attrs.field(factory=RealDisk)
-    _member: Callable[..., KvdService] = KvdService
+    _create_member: Callable[..., KvdService] = KvdService
     _proxy: Callable[..., ProxyService] | None = None
     inner: KvdService | ProxyService | None = attrs.field(default=None, init=False)
     _falling_back: Deferred[None] | None = attrs.field(default=None, init=False)
@@ -131,7 +131,7 @@ class MemberOrProxyService(MultiService):
     ) -> None:
         if role is ProcessRole.MEMBER:
             make: Callable[..., KvdService | ProxyService] = partial(
-                self._member, become_proxy=self._fall_back_to_proxy
+                self._create_member, become_proxy=self._fall_back_to_proxy
             )
         else:
             from kvd.server.proxy.service import ProxyService  # noqa: PLC0415

@@ -98,7 +98,7 @@ class V3Api:
     @cached_property
     def availability(self) -> Availability:
         """The component that rejects calls at a learner or without a leader."""
-        own_id = self.context.member.member_id
+        own_id = self.context.node.member_id
         return Availability(self.context, partial(self.cluster.stays_learner, own_id))
 
     @cached_property
@@ -113,7 +113,7 @@ class V3Api:
 
     def _cluster_service(self) -> ClusterService:
         membership = Membership(
-            member=self.context.member,
+            node=self.context.node,
             wall_time_ns=self.context.wall_time_ns,
             join_as_voter=self.context.config.join_as_voter,
             has_peer_port=bool(self.context.config.listen_peer_urls),
@@ -122,7 +122,7 @@ class V3Api:
 
     def _export_database(self) -> BoltFile:
         """Start exporting the current state as a bbolt database for etcd's tools."""
-        store, node = self.context.store, self.context.member
+        store, node = self.context.store, self.context.node
         index, term = node.applied_index, node.applied_term
         return export_database(store, self.cluster, index=index, term=term)
 
@@ -180,7 +180,7 @@ class V3Api:
 
     def _is_serving(self) -> bool:
         """Return whether load-balancing clients should keep using this member."""
-        node = self.context.member
+        node = self.context.node
         # If all disks stall, one of them is behind, but the others serve no better.
         is_lagging = describe_lagging_disk(node) and not node.is_cluster_stalled
         return not (is_lagging or self.availability.is_leaderless())

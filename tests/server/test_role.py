@@ -117,7 +117,7 @@ def daemon(config, disk, *, member=FakeMemberService, proxy=FakeProxyService):
         disk=disk,
         warnings=["w"],
         source="s",
-        member=member,
+        create_member=member,
         proxy=proxy,
     )
     return instance, process

@@ -310,7 +310,7 @@ class CheckedRun(Run):
         )
         context = ServiceContext(
             config=config,
-            member=self.node,
+            node=self.node,
             store=self.v3,
             quota=self.quota,
             clock=self.process,

@@ -41,5 +41,5 @@ def service_context(
         "randbelow": lambda limit: limit // 2,
     }
     return ServiceContext(
-        config=config, member=member, store=store, clock=clock, **usual | (parts or {})
+        config=config, node=member, store=store, clock=clock, **usual | (parts or {})
     )

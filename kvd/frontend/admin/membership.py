@@ -43,7 +43,7 @@ class Membership:
     :param observer: see :meth:`with_observer`.
     """
 
-    _member: Node
+    _node: Node
     _wall_time_ns: Callable[[], int]
     _join_as_voter: bool
     _has_peer_port: bool = True
@@ -111,7 +111,7 @@ class Membership:
             return succeed(RejectedChange(RejectionReason.NOT_FOUND, 0))
         context = encode_record(record, learners_max) if record.peer_urls else b""
         change = ConfigChange(kind, record.member_id, context)
-        return self._member.reconfigure(change, self._observer).addCallback(
+        return self._node.reconfigure(change, self._observer).addCallback(
             _membership_result
         )
 

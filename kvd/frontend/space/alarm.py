@@ -30,7 +30,7 @@ member that raised it can clear it, or report that its quota is smaller.
 _NEARLY_FULL_BYTES: Final = 2 << 20
 
 
-def propose_internal(member: Node, request: Request) -> Deferred[bool]:
+def propose_internal(node: Node, request: Request) -> Deferred[bool]:
     """Propose a member's own v3 request. Fires with True if it has taken effect."""
 
     def on_failure(failure: Failure) -> bool:
@@ -38,7 +38,7 @@ def propose_internal(member: Node, request: Request) -> Deferred[bool]:
             _log.failure("internal error while enforcing the quota", failure)
         return False
 
-    return member.propose("v3", encode_internal_request(request)).addCallbacks(
+    return node.propose("v3", encode_internal_request(request)).addCallbacks(
         lambda applied: isinstance(applied.value, ApplyResult), on_failure
     )
 
@@ -66,9 +66,9 @@ class NoSpaceAlarm:
     """
 
     def __init__(
-        self, member: Node, store: V3, limit: QuotaLimit, seconds: Callable[[], float]
+        self, node: Node, store: V3, limit: QuotaLimit, seconds: Callable[[], float]
     ) -> None:
-        self._member: Final = member
+        self._node: Final = node
         self._store: Final = store
         self._limit: Final = limit
         self._seconds: Final = seconds
@@ -89,7 +89,7 @@ class NoSpaceAlarm:
         :param size: the bytes that cannot be freed automatically.
         :param done: called when the proposal has been applied or has failed.
         """
-        own_id = self._member.member_id
+        own_id = self._node.member_id
         if self.is_raising or own_id in self.raised_by:
             return
         quota = self._limit.enforced_bytes
@@ -145,4 +145,4 @@ class NoSpaceAlarm:
 
     def _propose(self, action: int, member_id: int) -> Deferred[bool]:
         alarm = AlarmRequest(action=action, memberID=member_id, alarm=NO_SPACE)
-        return propose_internal(self._member, Request(alarm=alarm))
+        return propose_internal(self._node, Request(alarm=alarm))

@@ -34,8 +34,8 @@ class QuotaLimit:
     :ivar problem: why this member's memory is too small for the data, or empty.
     """
 
-    def __init__(self, config: Config, member: Node) -> None:
-        self._member: Final = member
+    def __init__(self, config: Config, node: Node) -> None:
+        self._node: Final = node
         quota = config.storage_quota_bytes
         size = UNLIMITED if quota < 0 else quota
         self._configured_bytes: Final = size
@@ -50,10 +50,10 @@ class QuotaLimit:
 
     def start(self) -> None:
         """Start serving this member's report to its peers."""
-        self._member.register_peer_rpc(_RPC, self._serve_query)
+        self._node.register_peer_rpc(_RPC, self._serve_query)
 
     def _measure(self) -> Report:
-        usage = self._member.disk_space.usage
+        usage = self._node.disk_space.usage
         if usage is None:
             return Report(self.current.own_bytes)
         disk = max(usage.quota_bytes, DISK_QUOTA_BYTES_MIN)
@@ -66,10 +66,8 @@ class QuotaLimit:
 
     def query_peers(self) -> None:
         """Request the reports of the other members. kvd 2.0 rejects this request."""
-        configuration = self._member.status().raft.configuration
-        peers = (configuration.voters | configuration.learners) - {
-            self._member.member_id
-        }
+        configuration = self._node.status().raft.configuration
+        peers = (configuration.voters | configuration.learners) - {self._node.member_id}
         self._peers = {peer: it for peer, it in self._peers.items() if peer in peers}
         for peer in sorted(peers - self._querying):
             self._querying.add(peer)
@@ -93,7 +91,7 @@ class QuotaLimit:
         self._peers[peer] = Report(*sizes)
 
     async def _call(self, peer: int, body: bytes) -> list[int]:
-        response = await self._member.call_peer(peer, _RPC, body)
+        response = await self._node.call_peer(peer, _RPC, body)
         fields = [response[at : at + 8] for at in (0, 8, 16)]
         return [int.from_bytes(field) for field in fields if field] or [UNLIMITED]
 
@@ -123,9 +121,9 @@ class QuotaLimit:
 
         :param used_bytes: the size of the live data and all history.
         """
-        member_id, report = self._member.member_id, self._measure()
+        member_id, report = self._node.member_id, self._measure()
         reports = {**self._peers, member_id: report}
-        voters = self._member.status().raft.configuration.voters
+        voters = self._node.status().raft.configuration.voters
         self.current = decide_limits(
             self.current,
             {voter: reports.get(voter) for voter in voters},
@@ -153,7 +151,7 @@ class QuotaLimit:
                 "only {free} MiB of disk space are free, too little for the snapshots "
                 "and WAL of {live} MiB of data; remove other programs' files, enlarge "
                 "the disk, or delete keys",
-                free=(self._member.disk_space.free_bytes or 0) >> 20,
+                free=(self._node.disk_space.free_bytes or 0) >> 20,
                 live=live_bytes >> 20,
             )
         self._is_disk_too_small = live_bytes > disk_bytes

@@ -116,25 +116,25 @@ class Quota:
     def __init__(
         self,
         config: Config,
-        member: Node,
+        node: Node,
         *,
         v2: V2,
         v3: V3,
         clock: IReactorTime,
         scheduler: Scheduler,
     ) -> None:
-        self._member: Final = member
+        self._node: Final = node
         self._v2: Final = v2
         self._v3: Final = v3
         self._clock: Final = clock
         self._scheduler: Final = scheduler
         self._may_compact: Final = config.compact_near_quota
-        self.limit: Final = QuotaLimit(config, member)
+        self.limit: Final = QuotaLimit(config, node)
         self.collector: Final = GarbageCollector(v2, v3, clock, scheduler)
         self.spooler: Final = Spooler(
-            member, v2, v3, clock, scheduler, self._must_free_history
+            node, v2, v3, clock, scheduler, self._must_free_history
         )
-        self._alarm: Final = NoSpaceAlarm(member, v3, self.limit, clock.seconds)
+        self._alarm: Final = NoSpaceAlarm(node, v3, self.limit, clock.seconds)
         self._timers: Final = Timers(
             clock, lambda failure: _log.failure("internal error in the quota", failure)
         )
@@ -151,7 +151,7 @@ class Quota:
         """Start the background work, most of it once the member has caught up."""
         self.limit.start()
         self.collector.start()
-        self._member.when_ready().addCallback(self._on_ready)
+        self._node.when_ready().addCallback(self._on_ready)
 
     def _on_ready(self, _: None) -> None:
         if self.collector.is_running:
@@ -185,7 +185,7 @@ class Quota:
     @property
     def free_bytes(self) -> int:
         """The part of the quota that is neither used nor reserved."""
-        used = self._v2.size + self._v3.size + self._member.proposals.reserved_bytes
+        used = self._v2.size + self._v3.size + self._node.proposals.reserved_bytes
         return self.limit.enforced_bytes - used
 
     @property
@@ -215,12 +215,12 @@ class Quota:
         :raises RequestError: the write is too large.
         :raises Unavailable: the store is full, or the member rejects proposals.
         """
-        member = self._member
+        node = self._node
         admitted = self._admit(cost) if cost else None
         if admitted is None:
-            return member.propose_with_listener(listener, machine, body, observer, cost)
+            return node.propose_with_listener(listener, machine, body, observer, cost)
         submit = partial(
-            member.propose_with_listener, listener, machine, body, observer, cost
+            node.propose_with_listener, listener, machine, body, observer, cost
         )
         timing = self._scheduler.timing
         submitted = admitted.addCallback(self._submit_delayed, submit, timing)
@@ -264,7 +264,7 @@ class Quota:
         if not self._waiting:
             self._overdraw_at_bytes = max(self._overdraw_at_bytes, self._saved_bytes())
         admitted: Deferred[None] = Deferred(self._waiting.__delitem__)
-        deadline = self._clock.seconds() + self._member.request_timeout_seconds
+        deadline = self._clock.seconds() + self._node.request_timeout_seconds
         self._waiting[admitted] = _WaitingWrite(cost, self._scheduler.current, deadline)
         self._schedule_retry()
         return admitted
@@ -316,7 +316,7 @@ class Quota:
         return self._v3.size - self._v3.readable_size
 
     def _saved_bytes(self) -> int:
-        return self.spooler.written_bytes + self._member.snapshots.written_bytes
+        return self.spooler.written_bytes + self._node.snapshots.written_bytes
 
     def _must_free_history(self, wait_seconds_max: float) -> bool:
         # Writes through other members do not wait for this one's history.
@@ -325,7 +325,7 @@ class Quota:
         waited = 0.0
         if oldest := next(iter(self._waiting.values()), None):
             left = oldest.deadline - self._clock.seconds()
-            waited = self._member.request_timeout_seconds - left
+            waited = self._node.request_timeout_seconds - left
         return self._v3.watchers.needs_space and waited >= wait_seconds_max
 
     def _overdraw(self, cost: int) -> bool:
@@ -387,16 +387,14 @@ class Quota:
         costs = [write.cost for write in islice(self._waiting.values(), _RETRIES_MAX)]
         needed = max([cost for cost in costs if live + cost < size], default=0)
         eighth = (size - live - needed) // 8
-        due = _LEADER_COMPACTS if self._member.is_leader else _FOLLOWER_COMPACTS
+        due = _LEADER_COMPACTS if self._node.is_leader else _FOLLOWER_COMPACTS
         # Compaction cannot help a member whose live data alone exceeds its quota.
         if eighth < 0 or store.readable_size - store.live_size <= due * eighth:
             return
         revision = store.oldest_revision_within(_KEPT * eighth)
         self._is_compacting = True
         request = Request(compaction=CompactionRequest(revision=revision))
-        propose_internal(self._member, request).addCallback(
-            self._on_compacted, revision
-        )
+        propose_internal(self._node, request).addCallback(self._on_compacted, revision)
 
     def _on_compacted(self, is_compacted: bool, revision: int) -> None:
         self._is_compacting = False

@@ -90,7 +90,7 @@ class Keys:
     ) -> None:
         config = member.config
         self._is_leaderless = is_leaderless
-        self._member = member.node
+        self._node = member.node
         self._counts = counts
         self._received = counts.received
         self._durations = counts.durations
@@ -331,7 +331,7 @@ class Keys:
 
         self._scheduler.timing = parsed.timing
         try:
-            confirming = self._member.read_index()
+            confirming = self._node.read_index()
         finally:
             self._scheduler.timing = None
         response: Deferred[AnyResponse] = confirming.addCallback(on_read_index)
@@ -451,8 +451,8 @@ class Keys:
 
         They are cached until one of those values changes.
         """
-        member = self._member
-        index, term = member.commit_index, member.applied_term
+        node = self._node
+        index, term = node.commit_index, node.applied_term
         if (
             index != self._raft_index
             or etcd_index != self._etcd_index

@@ -57,7 +57,7 @@ class Availability:
     def __init__(
         self, context: ServiceContext, stays_learner: Callable[[], bool]
     ) -> None:
-        self._member = context.member
+        self._node = context.node
         self._stays_learner = stays_learner
         self._clock = context.clock
         self._election_seconds = context.config.election_timeout / 1000
@@ -69,9 +69,9 @@ class Availability:
 
     def start(self) -> None:
         """Start tracking whether this member has a leader."""
-        self._member.on_leader_changed(self._on_leader_changed)
-        self._member.on_stall_changed(self._on_stall_changed)
-        self._on_leader_changed(self._member.status().leader)
+        self._node.on_leader_changed(self._on_leader_changed)
+        self._node.on_stall_changed(self._on_stall_changed)
+        self._on_leader_changed(self._node.status().leader)
 
     def stop(self) -> None:
         """Cancel the timer that closes streams when there is no leader."""
@@ -137,7 +137,7 @@ class Availability:
 
     def _on_stall_changed(self, is_stalled: bool) -> None:
         self._is_stalled = is_stalled
-        self._on_leader_changed(self._member.status().leader)
+        self._on_leader_changed(self._node.status().leader)
 
     def _on_leader_changed(self, leader: int) -> None:
         has_leader = leader != 0 and not self._is_stalled

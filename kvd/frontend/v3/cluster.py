@@ -89,13 +89,13 @@ class ClusterService:
 
     async def member_list(self, _: Caller, request: pb.MemberListRequest) -> Encoded:
         if request.linearizable:
-            await self._context.member.read_index()
+            await self._context.node.read_index()
         return self._member_list_response(pb.MemberListResponse)
 
     async def member_promote(
         self, caller: Caller, request: pb.MemberPromoteRequest
     ) -> Encoded:
-        await self._context.member.read_index()
+        await self._context.node.read_index()
         record = self._cluster.member(request.ID)
         if record is None:
             raise RequestRejected(rpc_errors.MEMBER_NOT_FOUND)

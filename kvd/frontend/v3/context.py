@@ -23,13 +23,13 @@ from kvd.store.protobuf.messages import Message
 @attrs.frozen(kw_only=True, slots=False, eq=False)
 class ServiceContext:
     """
-    Dependencies shared by all v3 services: the member, store, configuration and clocks.
+    Dependencies shared by all v3 services: the node, store, configuration and clocks.
 
     :ivar randbelow: returns cryptographically secure random numbers.
     """
 
     config: Config
-    member: Node
+    node: Node
     store: V3
     quota: Quota
     clock: IReactorTime
@@ -41,7 +41,7 @@ class ServiceContext:
     @cached_property
     def headers(self) -> Headers:
         """The encoder for response headers."""
-        return Headers(self.member)
+        return Headers(self.node)
 
     @property
     def scheduler(self) -> Scheduler:

@@ -21,10 +21,10 @@ class Headers:
     prepended to the other fields.
     """
 
-    def __init__(self, member: Node) -> None:
-        self._member: Final = member
+    def __init__(self, node: Node) -> None:
+        self._node: Final = node
         self._ids: Final = ResponseHeader(
-            cluster_id=member.cluster_id, member_id=member.member_id
+            cluster_id=node.cluster_id, member_id=node.member_id
         ).SerializeToString()
         # The field values from which the cached header was encoded.
         self._revision = self._term = 0
@@ -32,7 +32,7 @@ class Headers:
 
     def encode_header_field(self, revision: int) -> bytes:
         """Encode the ``header`` field of a response for the given store revision."""
-        term = self._member.term
+        term = self._node.term
         if revision != self._revision or term != self._term:
             # Encoded by hand, because every write has a new revision and building a
             # protobuf message for each is expensive.

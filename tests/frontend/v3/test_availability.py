@@ -95,9 +95,9 @@ def test_calls_that_require_a_leader_succeed_while_there_is_one(availability):
 
 
 def test_without_a_leader_only_calls_that_require_one_are_rejected(availability):
-    availability._member.changed(0)
+    availability._node.changed(0)
     availability._clock.advance(0.5)
-    availability._member.changed(0)  # A repeated report does not extend the wait.
+    availability._node.changed(0)  # A repeated report does not extend the wait.
     availability._clock.advance(0.5)
     for call in (
         lambda caller: availability.rpcs[UNARY].unary(caller, b"a"),
@@ -115,11 +115,11 @@ def test_calls_that_require_a_leader_are_accepted_during_a_failover(
     availability, next_leader, ends
 ):
     outlet = Outlet()
-    availability._member.changed(0)
+    availability._node.changed(0)
     availability._clock.advance(0.9)
     assert availability.rpcs[UNARY].unary(REQUIRES_LEADER, b"a") == b"aa"
     availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)
-    availability._member.changed(next_leader)
+    availability._node.changed(next_leader)
     availability._clock.advance(2.2)
     assert outlet.ends == ends
 
@@ -142,7 +142,7 @@ def test_require_leader_stream_closes_after_three_election_timeouts_without_lead
     availability.rpcs[STREAM].open(REQUIRES_LEADER, outlets[1])
     availability.rpcs[STREAM].open(INDIFFERENT, outlets[2])
     stopped.stop()
-    change, clock = availability._member.changed, availability._clock
+    change, clock = availability._node.changed, availability._clock
     change(0)
     clock.advance(2.9)
     change(2)
@@ -169,7 +169,7 @@ def test_leader_loss_closes_open_streams_but_skips_those_rejected_earlier(availa
             opened(REQUIRES_LEADER, Outlet())
     outlet = Outlet()
     availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)
-    availability._member.changed(0)
+    availability._node.changed(0)
     availability._clock.advance(3)
     assert outlet.ends == [NO_LEADER]
 
@@ -180,7 +180,7 @@ def test_streams_that_require_a_leader_are_closed_in_batches_when_it_is_lost(
     outlets = [Outlet() for _ in range(CLOSE_BATCH_MAX + 1)]
     for outlet in outlets:
         availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)
-    availability._member.changed(0)
+    availability._node.changed(0)
     clock = availability._clock
     scheduled = []
     call_later, clock.callLater = clock.callLater, lambda *args: scheduled.append(args)
@@ -235,9 +235,9 @@ def test_learner_serves_serializable_ranges(availability):
 def test_stalled_member_closes_streams_that_require_a_leader(availability):
     outlet = Outlet()
     availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)
-    availability._member.stall_changed(True)
-    availability._member.changed(2)
+    availability._node.stall_changed(True)
+    availability._node.changed(2)
     availability._clock.advance(3)
     assert outlet.ends == [NO_LEADER]
-    availability._member.stall_changed(False)
+    availability._node.stall_changed(False)
     assert availability.rpcs[UNARY].unary(REQUIRES_LEADER, b"a") == b"aa"

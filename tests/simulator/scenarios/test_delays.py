@@ -40,7 +40,7 @@ def test_simulator_finds_leases_that_do_not_expire_while_apply_is_lagging(
     tick = LeaseClock._tick
 
     def stop_while_lagging(self):
-        if self._member.applied_index < self._member.last_index:
+        if self._node.applied_index < self._node.last_index:
             self._paused_seconds += 0.1
         tick(self)
 

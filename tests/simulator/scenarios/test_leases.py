@@ -193,7 +193,7 @@ class UnconfirmedLeaderClock(LeaseClock):
 
     async def _confirm_leadership(self):
         self._apply_grants_and_revocations()
-        return self._member.commit_index
+        return self._node.commit_index
 
 
 class IgnoresOldLeasesClock(LeaseClock):

@@ -76,7 +76,7 @@ class Authorization:
     """
 
     def __init__(self, context: ServiceContext, tokens: Tokens) -> None:
-        self._member: Final = context.member
+        self._node: Final = context.node
         self._store: Final = context.store
         self._tokens: Final = tokens
         self._admission: Final = context.admission
@@ -108,7 +108,7 @@ class Authorization:
         """
         if not self.is_anonymous(caller):
             return None
-        return self._member.read_index().addCallbacks(
+        return self._node.read_index().addCallbacks(
             lambda _: (
                 as_value_or_deferred(deny()) if self.is_anonymous(caller) else b""
             ),
@@ -138,7 +138,7 @@ class Authorization:
     async def _catch_up_and_call_if_permitted(
         self, caller: Caller, request: Message, handler: UnaryHandler
     ) -> Encoded:
-        await self._member.read_index()
+        await self._node.read_index()
         identified = self.with_principal(caller)
         self.check(identified, request)
         response = as_value_or_deferred(handler(identified, request))
@@ -245,7 +245,7 @@ class Authorization:
         stream = open_(identified, outlet)
         if "composite" in method.traits:
             return stream
-        return _AuthorizedStream(self, self._member, identified, outlet, stream)
+        return _AuthorizedStream(self, self._node, identified, outlet, stream)
 
 
 class _AuthorizedStream:
@@ -259,13 +259,13 @@ class _AuthorizedStream:
     def __init__(
         self,
         authorization: Authorization,
-        member: Node,
+        node: Node,
         caller: Caller,
         outlet: ResponseOutlet,
         stream: RequestStream,
     ) -> None:
         self._authorization = authorization
-        self._member = member
+        self._node = node
         self._caller = caller
         self._outlet = outlet
         self._stream = stream
@@ -277,7 +277,7 @@ class _AuthorizedStream:
         # This member may be lagging, so check permissions again after it has applied
         # all committed entries. If that wait fails, check against the local state as it
         # is.
-        caught_up = self._member.read_index()
+        caught_up = self._node.read_index()
         return caught_up.addBoth(lambda _: self._reauthorize_request(request))
 
     def _reauthorize_request(self, request: Message) -> Deferred[None] | None:

@@ -105,7 +105,7 @@ class SimpleTokens:
         def on_read_index(_: int) -> None:
             self._current_at = now
 
-        self._context.member.read_index().addCallbacks(on_read_index, lambda _: None)
+        self._context.node.read_index().addCallbacks(on_read_index, lambda _: None)
 
     def _store_token(self, token: str, principal: V3Identity, time_ns: int) -> None:
         """Store a new token, and evict up to two expired or excess ones."""

@@ -153,10 +153,10 @@ class AutoCompaction:
             )
 
     def _compact(self, revision: int) -> None:
-        if revision <= self._compacted or not self._context.member.status().is_leader:
+        if revision <= self._compacted or not self._context.node.status().is_leader:
             return
         request = Request(compaction=CompactionRequest(revision=revision))
-        done = self._context.member.propose("v3", encode_internal_request(request))
+        done = self._context.node.propose("v3", encode_internal_request(request))
         done.addCallback(self._on_compacted, revision, self._context.clock.seconds())
         done.addErrback(self._on_failure)
 

@@ -264,14 +264,14 @@ class _StallTimeout:
         self._wait.addBoth(self._on_wait_ended)
 
     def _check_progress(self, previous_index: int) -> None:
-        member = self._context.member
-        if member.applied_index == previous_index:
+        node = self._context.node
+        if node.applied_index == previous_index:
             self._wait.cancel()
         else:
             self._timer = self._context.clock.callLater(
-                member.request_timeout_seconds,
+                node.request_timeout_seconds,
                 self._check_progress,
-                member.applied_index,
+                node.applied_index,
             )
 
     def _on_wait_ended(self, result: object) -> object:

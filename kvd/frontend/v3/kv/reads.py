@@ -98,7 +98,7 @@ class KeyReader:
     """
 
     def __init__(self, context: ServiceContext, authorization: Authorization) -> None:
-        self._member = context.member
+        self._node = context.node
         self._store = context.store
         self._headers = context.headers
         self._responses = context.long_responses
@@ -114,7 +114,7 @@ class KeyReader:
         """Read a range now if it is serializable, or else after a ReadIndex round."""
         if request.serializable:
             return self._serve_range(caller, request)
-        return self._member.read_index().addCallbacks(
+        return self._node.read_index().addCallbacks(
             lambda _: self._serve_range(caller, request), raise_as_rpc_error
         )
 
@@ -371,7 +371,7 @@ class KeyReader:
         """
         Call ``read`` once this member has applied everything committed before now.
         """
-        confirmed = self._member.read_index()
+        confirmed = self._node.read_index()
         return confirmed.addCallbacks(lambda _: read(), raise_as_rpc_error)
 
     def _abort_if_blocking_compaction(

@@ -118,7 +118,7 @@ class LeaseClock:
     """
 
     def __init__(self, context: ServiceContext) -> None:
-        self._member = context.member
+        self._node = context.node
         self._machine = context.store
         self._clock = context.clock
         self._election_seconds = context.config.election_timeout / 1000
@@ -157,14 +157,14 @@ class LeaseClock:
         # A cursor into the sorted lease deadlines, where the next batch of checkpoints
         # starts.
         self._cursor = 0
-        self._unapplied = UnappliedLeases(self._member, self._machine)
+        self._unapplied = UnappliedLeases(self._node, self._machine)
 
     def start(self) -> None:
         """Start the timer that tracks leases whenever this member is the leader."""
         self._ticked_at = self._clock.seconds()
-        self._member.on_leader_changed(self._on_leader_changed)
-        self._member.register_peer_rpc(TRANSFER_KIND, self._serve_deadline_transfer)
-        self._on_leader_changed(self._member.leader_id)
+        self._node.on_leader_changed(self._on_leader_changed)
+        self._node.register_peer_rpc(TRANSFER_KIND, self._serve_deadline_transfer)
+        self._on_leader_changed(self._node.leader_id)
         self._start_ticking()
 
     def _start_ticking(self) -> None:
@@ -220,7 +220,7 @@ class LeaseClock:
         """
         index = await self._confirm_leadership()
         if self._has_unapplied_change(lease_ids, index):
-            await self._member.read_index()
+            await self._node.read_index()
             await self._confirm_leadership()
         now = self._now()
         return [self._report_ttl(lease_id, now) for lease_id in lease_ids]
@@ -272,9 +272,9 @@ class LeaseClock:
             if self._unapplied.latest_checkpoint(id_)[_REMAINING_TTL]
         }
         if cleared:
-            return self._member.propose("v3", _encode_checkpoints(cleared))
+            return self._node.propose("v3", _encode_checkpoints(cleared))
         if self._has_unapplied_change(lease_ids, index):
-            return self._member.read_index()
+            return self._node.read_index()
         return None
 
     def _renew(self, lease_id: int, *, index: int, arrived: float, now: float) -> int:
@@ -293,7 +293,7 @@ class LeaseClock:
         self._deadlines.set(lease_id, now + lease.ttl)
         self._inheriting.discard(lease_id)
         checkpoint, checkpoint_index = self._unapplied.latest_checkpoint(lease_id)
-        if is_undecided or checkpoint or checkpoint_index > self._member.commit_index:
+        if is_undecided or checkpoint or checkpoint_index > self._node.commit_index:
             return RETRY_LATER
         self.renewed += 1
         return lease.ttl
@@ -318,11 +318,11 @@ class LeaseClock:
         Return whether this member still leads in the term when it computed the
         deadlines.
         """
-        member = self._member
-        return self._term != 0 and member.is_leader and member.term == self._term
+        node = self._node
+        return self._term != 0 and node.is_leader and node.term == self._term
 
     def _on_leader_changed(self, leader: int) -> None:
-        if leader and leader != self._member.member_id:
+        if leader and leader != self._node.member_id:
             self._former_leader = leader
         self._handle_leadership_change()
 
@@ -330,17 +330,17 @@ class LeaseClock:
         if self._is_still_leader():
             return
         self._end_term()
-        if self._member.is_leader:
+        if self._node.is_leader:
             self._start_term()
 
     def _start_term(self) -> None:
         now, leases = self._now(), self._machine.lessor.leases
-        self._term = self._member.term
+        self._term = self._node.term
         self._elected_at = self._confirmed_at = now
         # The leader of any later term committed nothing, so it renewed no lease.
-        self._former_term = self._member.previous_term
+        self._former_term = self._node.previous_term
         if self._final is not None and self._final.term == self._former_term:
-            self._former_leader = self._member.member_id
+            self._former_leader = self._node.member_id
         self._checkpoint_at = now + CHECKPOINT_SECONDS
         self._machine.lessor.changes = []
         self._unapplied.sync_with_log()
@@ -358,7 +358,7 @@ class LeaseClock:
             self._unapplied,
             self._now,
             outage_since=self._confirmed_at,
-            is_transfer=self._member.is_transferring_leadership,
+            is_transfer=self._node.is_transferring_leadership,
         )
         self._term = 0
         self._machine.lessor.changes = None
@@ -367,7 +367,7 @@ class LeaseClock:
         self._deadlines = LeaseDeadlines()
         self._unscheduled = self._spread = None
         self._revoking = set()
-        self._unapplied = UnappliedLeases(self._member, self._machine)
+        self._unapplied = UnappliedLeases(self._node, self._machine)
         self._cursor = 0
 
     def _discard_old_deadlines(self) -> None:
@@ -378,12 +378,12 @@ class LeaseClock:
     def _serve_deadline_transfer(self, body: bytes) -> Deferred[bytes]:
         if self._final is None:
             raise PeerError("this member has no lease deadlines to hand over")
-        return self._final.respond(body, self._member.term)
+        return self._final.respond(body, self._node.term)
 
     def _call_former_leader(self, body: bytes) -> Deferred[bytes]:
-        if self._former_leader == self._member.member_id:
+        if self._former_leader == self._node.member_id:
             return self._serve_deadline_transfer(body)
-        return self._member.call_peer(self._former_leader, TRANSFER_KIND, body)
+        return self._node.call_peer(self._former_leader, TRANSFER_KIND, body)
 
     def _start_adopting_deadlines(self, lease_ids: list[int]) -> None:
         adopting = Deferred.fromCoroutine(
@@ -428,7 +428,7 @@ class LeaseClock:
         term, requested_at = self._term, self._now()
         if not self._is_still_leader():
             raise PeerError("this member is not the leader")
-        index = await self._member.confirm_leadership()
+        index = await self._node.confirm_leadership()
         if self._term != term or not self._is_still_leader():
             raise PeerError("this member is no longer the leader")
         self._confirmed_at = requested_at
@@ -559,7 +559,7 @@ class LeaseClock:
             )
             for lease_id in expired
         ]
-        if due and self._member.propose_if_leader("v3", bodies):
+        if due and self._node.propose_if_leader("v3", bodies):
             self.expired += len(set(expired) - self._revoking)
             self._revoked[-1] += len(expired)
             self._revoking.update(due)
@@ -585,7 +585,7 @@ class LeaseClock:
             self._checkpoint_at = now + CHECKPOINT_SECONDS
             self._cursor = LeaseDeadlines.cursor_at(now + CHECKPOINT_SECONDS)
         page, cursor = self._deadlines.list_page(self._cursor, CHECKPOINTS_MAX)
-        leases, last_index = self._machine.lessor.leases, self._member.last_index
+        leases, last_index = self._machine.lessor.leases, self._node.last_index
         # Skip leases with an unapplied grant or revocation, because their IDs may be
         # reused by new leases.
         left = {
@@ -593,9 +593,7 @@ class LeaseClock:
             for lease_id, end in page
             if not self._unapplied.has_grant_or_revoke(lease_id, last_index)
         }
-        if not left or self._member.propose_if_leader(
-            "v3", [_encode_checkpoints(left)]
-        ):
+        if not left or self._node.propose_if_leader("v3", [_encode_checkpoints(left)]):
             self._cursor = cursor
 
 

@@ -74,10 +74,10 @@ class Leases:
     """
 
     def __init__(self, context: ServiceContext, authorize: Authorize) -> None:
-        self._member = context.member
+        self._node = context.node
         self.machine = context.store
         self.headers = context.headers
-        self.retry_seconds_max = context.member.request_timeout_seconds
+        self.retry_seconds_max = context.node.request_timeout_seconds
         self._clock = context.clock
         # Enforce a minimum TTL that is long enough for a lease to survive a leader
         # election.
@@ -157,7 +157,7 @@ class Leases:
         self, caller: Caller, request: pb.LeaseRevokeRequest
     ) -> Encoded:
         if is_shared_id(request.ID):
-            await self._member.read_index()
+            await self._node.read_index()
             self._shared.check_revocation(request.ID, caller.principal)
         done = await propose(self._quota, caller, request)
         return self.headers.encode(done.revision, pb.LeaseRevokeResponse())
@@ -181,7 +181,7 @@ class Leases:
                 # The leader's response has resumed this call outside the client's flow.
                 await self._scheduler.wait_to_start_request(flow)
             if request.keys or lease_id not in self.machine.lessor.leases:
-                await self._member.read_index()
+                await self._node.read_index()
             self._authorize(caller, request)
             lease = self.machine.lessor.leases.get(lease_id)
         header = self.headers.encode_header_field(self.machine.revision)

@@ -41,8 +41,8 @@ class UnappliedLeases:
     log only grows.
     """
 
-    def __init__(self, member: Node, machine: V3) -> None:
-        self._member = member
+    def __init__(self, node: Node, machine: V3) -> None:
+        self._node = node
         self._machine = machine
         self._scanned_index = 0
         # The unapplied changes of each lease ID, in log order.
@@ -58,19 +58,19 @@ class UnappliedLeases:
 
     def sync_with_log(self) -> None:
         """Forget the entries that were applied, and scan those that were appended."""
-        member, order = self._member, self._order
-        applied_index = member.applied_index
+        node, order = self._node, self._order
+        applied_index = node.applied_index
         while order and self._changes[order[0]][0].index <= applied_index:
             lease_id = order.popleft()
             changes = self._changes[lease_id]
             changes.popleft()
             if not changes:
                 del self._changes[lease_id]
-        for index, body in member.unapplied_requests(
+        for index, body in node.unapplied_requests(
             "v3", _LEASE_REQUEST_TAGS, after=self._scanned_index
         ):
             self._scan_log_entry(index, body)
-        self._scanned_index = member.last_index
+        self._scanned_index = node.last_index
 
     def _scan_log_entry(self, index: int, body: bytes) -> None:
         try:

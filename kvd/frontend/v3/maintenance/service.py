@@ -50,7 +50,7 @@ class Maintenance:
     async def alarm(self, caller: Caller, request: pb.AlarmRequest) -> Encoded:
         if request.action == request.GET:
             # As in etcd, list the alarms of all members, regardless of ``memberID``.
-            await self._context.member.read_index()
+            await self._context.node.read_index()
             alarms = list(self._context.store.alarms)
             if request.alarm:
                 alarms = [(id_, kind) for id_, kind in alarms if kind == request.alarm]
@@ -69,15 +69,15 @@ class Maintenance:
         return self._context.headers.encode(revision, pb.AlarmResponse(alarms=members))
 
     async def status(self, _: Caller, _request: pb.StatusRequest) -> Encoded:
-        member, machine = self._context.member, self._context.store
-        status = member.status()
+        node, machine = self._context.node, self._context.store
+        status = node.status()
         errors = [] if status.leader else [rpc_errors.NO_LEADER.text]
         errors += [
             f"memberID:{id_} alarm:{ALARMS.get(kind, kind)} "
             for id_, kind in machine.alarms
         ]
-        if problem := describe_disk_problem(member):
-            errors.append(f"memberID:{member.member_id} {problem}")
+        if problem := describe_disk_problem(node):
+            errors.append(f"memberID:{node.member_id} {problem}")
         config = self._context.config
         response = pb.StatusResponse(
             version=config.reported_etcd_version,
@@ -86,11 +86,11 @@ class Maintenance:
             dbSizeInUse=machine.database_size,
             dbSizeQuota=self._context.quota.bytes_max,
             leader=status.leader,
-            raftIndex=member.commit_index,
-            raftAppliedIndex=member.applied_index,
-            raftTerm=member.term,
+            raftIndex=node.commit_index,
+            raftAppliedIndex=node.applied_index,
+            raftTerm=node.term,
             errors=errors,
-            isLearner=member.member_id in status.raft.configuration.learners,
+            isLearner=node.member_id in status.raft.configuration.learners,
             downgradeInfo=pb.DowngradeInfo(),
         )
         return self._context.encode_response(response)
@@ -132,14 +132,14 @@ class Maintenance:
         return self._context.encode_response(response)
 
     async def move_leader(self, _: Caller, request: pb.MoveLeaderRequest) -> Encoded:
-        member = self._context.member
-        status = member.status()
+        node = self._context.node
+        status = node.status()
         target = request.targetID
         if not status.is_leader:
             raise RequestRejected(rpc_errors.NOT_LEADER)
         if target not in status.raft.configuration.voters:
             raise RequestRejected(rpc_errors.BAD_LEADER_TRANSFEREE)
-        if target != member.member_id and not await member.transfer_leadership(target):
+        if target != node.member_id and not await node.transfer_leadership(target):
             raise RequestRejected(rpc_errors.TRANSFER_TIMEOUT)
         return b""
 
