@@ -39,7 +39,7 @@ from kvd.bootstrap.peer_url_check import PeerUrlCheck, resolve_host
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.listeners.listeners import ListenerGroup
-from kvd.replica.storage.data_dir import FORCED_MARKER, Identity
+from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.bootstrap_transport import BootstrapTransport
@@ -202,7 +202,7 @@ class Bootstrap:
         has_option = self._config.force_new_cluster
         if opened.recovered.backup_of is not None:
             return has_option or opened.recovered.is_restored
-        was_forced = await opened.persistence.has_discovery_registration(FORCED_MARKER)
+        was_forced = await opened.persistence.has_forced_start()
         if was_forced and has_option:
             cluster = await read_membership(opened, self._feature_level_max)
             if (
@@ -221,7 +221,7 @@ class Bootstrap:
                 data_dir=storage_settings(self._config).data_dir,
             )
         elif was_forced:
-            await opened.persistence.record_discovery_registration("")
+            await opened.persistence.clear_forced_start()
         return has_option and not was_forced
 
     async def _join(self, opened: OpenedStorage) -> tuple[Identity, InitialLog]:

@@ -35,10 +35,11 @@ from kvd.replica.storage.directory_identity import (
 from kvd.replica.storage.etcd_files import reject_etcd_files
 from kvd.replica.storage.records import FORMAT_VERSION
 
-FORCED_MARKER = "force-new-cluster"
+_FORCED_MARKER = "force-new-cluster"
 """
 The marker that a start with ``force-new-cluster`` stores in the data directory. The
-next start without that option removes it.
+next start without that option removes it. It takes the place of the discovery
+registration in its file, where every release looks for it.
 """
 
 _IDENTITY_BYTES_MAX = 4096
@@ -266,7 +267,15 @@ class DataDir:
         """Record that ``force-new-cluster`` was applied to these very files."""
         file_id = self._disk.file_id(self.identity_path)
         replace_file(self._disk, self._forced_path, file_id)
-        self.write_discovery_registration(FORCED_MARKER)
+        self.write_discovery_registration(_FORCED_MARKER)
+
+    def has_forced_start(self) -> bool:
+        """Return whether a forced start has been recorded, and not cleared since."""
+        return self.has_discovery_registration(_FORCED_MARKER)
+
+    def clear_forced_start(self) -> None:
+        """Let a later start apply ``force-new-cluster`` again."""
+        self.write_discovery_registration("")
 
     def is_forced_copy(self) -> bool:
         """Return whether the files may be copies of those of the last forced start."""

@@ -206,6 +206,14 @@ class Storage:
         """Record that this start has applied ``force-new-cluster``."""
         return self.run(self._data.record_forced_start)
 
+    def has_forced_start(self) -> Deferred[bool]:
+        """Return whether the last start has applied ``force-new-cluster``."""
+        return self.run(self._data.has_forced_start)
+
+    def clear_forced_start(self) -> Deferred[None]:
+        """Let a later start apply ``force-new-cluster`` again."""
+        return self.run(self._data.clear_forced_start)
+
     def is_forced_copy(self) -> Deferred[bool]:
         """Return whether the directory was copied since its recorded forced start."""
         return self.run(self._data.is_forced_copy)

@@ -622,6 +622,9 @@ def test_copy_of_a_data_directory_is_recognized_after_a_forced_start(tmp_path):
     persistence, _, worker = opened(tmp_path)
     assert worker.finish(persistence.is_forced_copy()), "kvd 1.0 recorded no file ID"
     worker.finish(persistence.record_forced_start())
+    assert worker.finish(persistence.has_forced_start())
+    worker.finish(persistence.clear_forced_start())
+    assert not worker.finish(persistence.has_forced_start())
     assert not worker.finish(persistence.is_forced_copy())
     identity = tmp_path / "d/member/identity"
     os.rename(shutil.copy2(identity, tmp_path / "copy"), identity)
