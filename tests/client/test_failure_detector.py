@@ -135,6 +135,17 @@ def test_sent_write_is_given_up_but_never_repeated(cluster):
     assert (cluster.endpoints, client.endpoints[0]) == ([A], B)
 
 
+@pytest.mark.parametrize("queue", ["ordinary", "lease"])
+def test_write_that_cannot_be_repeated_outlasts_a_lost_race(members, queue):
+    cluster, order = members
+    client = cluster.v3_client(*order).with_options(queue=queue)
+    order[0].pause()
+    written = client.put("/k", "w")
+    cluster.advance(1.2)
+    order[0].resume()
+    within(cluster, 1, written)
+
+
 def test_write_that_is_still_connecting_moves_to_another_member(cluster):
     connecting = Deferred(lambda it: it.errback(ConnectingCancelledError(None)))
     cluster.request = lambda *_, **__: connecting

@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.features.backup import routes
-from kvd.testing import InMemoryMember
+from kvd.testing import InMemoryCluster, InMemoryMember
 from tests.features.backup.routes_helpers import enable_v2_auth, enable_v3_auth
 
 
@@ -33,6 +33,23 @@ def test_only_root_may_download_a_backup_if_v2_or_v3_auth_is_enabled(
     users = (None, "ann:v2", "ann:v3", "root:v2", "root:v3")
     assert [user for user in users if download(member, what, user)[0] != 401] == [root]
     assert download(member, what, root)[1].endswith(b"\nend\n")
+
+
+@pytest.mark.parametrize(
+    ("method", "what"), [("GET", "snapshot"), ("POST", "take-over")]
+)
+def test_member_that_has_not_applied_auth_enable_denies_anonymous_users(method, what):
+    with InMemoryCluster(3) as cluster:
+        leader = cluster.wait_for_leader()
+        behind = next(member for member in cluster.members if member is not leader)
+        behind.isolate()
+        auth = cluster.client(leader).auth
+        cluster.result_of(auth.create_user("root", "v2"))
+        cluster.result_of(auth.enable())
+        response = cluster.http.request(method, f"{behind.url}/backup/{what}")
+        cluster.advance(0.1)
+        cluster.heal()
+        assert cluster.result_of(response).code == 401
 
 
 def test_finished_backups_do_not_count_toward_the_concurrent_backup_limit(

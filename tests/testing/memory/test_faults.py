@@ -219,12 +219,14 @@ def test_slow_disk_delays_writes_but_not_reads(member):
         member.slow_disk(-1)
 
 
-def test_graceful_stop_saves_the_writes_that_a_slow_disk_was_missing(cluster):
+@pytest.mark.parametrize("count", [1, 3])
+def test_graceful_stop_saves_the_writes_that_a_slow_disk_was_missing(cluster, count):
     leader = cluster.wait_for_leader()
     slow = next(member for member in cluster.members if member is not leader)
     node, client = slow._host.parts.node, cluster.client()
+    cluster.advance(1)
     slow.slow_disk(3.0)
-    for number in range(3):
+    for number in range(count):
         cluster.result_of(client.set("/a", str(number)))
     cluster.advance(0.1)
     served = node.applied_index

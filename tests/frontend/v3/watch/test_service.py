@@ -750,6 +750,19 @@ def test_repeated_internal_error_does_not_crash_the_member(harness, logged_failu
     logged_failures.clear()
 
 
+@pytest.mark.usefixtures("_long_revisions")
+def test_failed_encoding_of_a_large_revision_ends_the_call_and_its_backpressure(
+    harness, logged_failures, monkeypatch
+):
+    monkeypatch.setattr(watches, "split_into_responses", lambda *_: 1 // 0)
+    harness.watch(b"a", b"z")
+    harness.put(b"a", b"b")
+    harness.iterate()
+    assert [item.status for item in harness.outlet.ends] == [rpc_errors.Status.INTERNAL]
+    assert logged_failures.pop().check(ZeroDivisionError)
+    assert harness.service.backpressure.expected_bytes == 0
+
+
 def test_internal_error_while_sending_past_events_ends_the_affected_watch_streams(
     harness, logged_failures, monkeypatch
 ):
