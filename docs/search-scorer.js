@@ -10,11 +10,11 @@ var Scorer = {
   partialTerm: 2,
 
   score([docname, title, anchor, description, score, filename, kind]) {
+    // Design documents are for contributors, so they follow all of the user manual.
+    if (docname.startsWith("design/")) return score - 1000;
     // Sphinx gives a glossary entry up to 100. List it right after the guides whose
     // headings contain the term.
     if (kind === "index") return Math.min(score, Scorer.title - 1);
-    // Design documents are for contributors, so the user manual comes first.
-    if (docname.startsWith("design/")) return score / 2;
     // Sphinx does not distinguish a page's title from its section headings.
     const query = new URLSearchParams(window.location.search).get("q");
     const inTitle = !anchor && title.toLowerCase().includes(query.trim().toLowerCase());

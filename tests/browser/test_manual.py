@@ -43,3 +43,15 @@ def test_documentation_search_ranks_the_expected_page_first_for_each_term(
         link = page.locator("ul.search li a").first.get_attribute("href")
 
     assert link.partition(".html")[0] == FIRST_RESULTS[query]
+
+
+@pytest.mark.parametrize("query", ["snapshot", "Raft", "admission"])
+def test_documentation_search_ranks_design_pages_last(browser, manual, query):
+    with browser.new_page() as page:
+        page.goto(f"{(manual / 'search.html').as_uri()}?q={query}")
+        page.get_by_text("Search finished").wait_for()
+        links = page.locator("ul.search > li > a").all()
+        is_design = [link.get_attribute("href").startswith("design/") for link in links]
+
+    assert set(is_design) == {False, True}
+    assert is_design == sorted(is_design)
