@@ -165,11 +165,13 @@ imports: $(TESTS) ## check that imports follow the package layers
 		{ cat $(VENV)/imports.log; exit 1; }
 
 NOT_UNIT := simulator/scenarios conformance integration browser long
-UNIT := -n $(WORKERS) $(NOT_UNIT:%=--ignore=tests/%)
+UNIT := $(NOT_UNIT:%=--ignore=tests/%)
 SLOW := slow or system or netns
 # In make test-all, the tests of the core packages run only once, in make coverage.
-unit: $(TESTS) ## run the unit tests that take less than a second
-	@$(PYTEST) $(UNIT) -m "not ($(SLOW))" $(if $(ALL),$(COMPLETE:%=--ignore=tests/%))
+# Separate runs share the files, because every xdist worker would collect all tests.
+unit: $(TESTS) ## run the unit tests that are not marked slow
+	@seq $(WORKERS) | xargs -P 0 -I {} env KVD_SHARD={}/$(WORKERS) \
+		$(PYTEST) $(UNIT) -m "not ($(SLOW))" $(if $(ALL),$(COMPLETE:%=--ignore=tests/%))
 
 # make simulation runs the seeds below 250.
 seeds: $(TESTS) ## simulate clusters with random faults; SEEDS=20, SEED=N is the first
@@ -188,14 +190,14 @@ tools: ## as root on Debian, install the programs that the tests use; otherwise 
 
 coverage: $(EVERYTHING) ## check that the core packages' tests reach 100 % branch coverage
 	@rm -f .coverage .coverage.*
-	@$(BIN)/coverage run -m pytest $(UNIT) -m "not ($(SLOW))" $(COMPLETE:%=tests/%)
+	@$(BIN)/coverage run -m pytest -n $(WORKERS) $(UNIT) -m "not ($(SLOW))" $(COMPLETE:%=tests/%)
 	@$(BIN)/coverage combine -q
 	@$(BIN)/coverage report --fail-under=100 > /dev/null || \
 		{ $(BIN)/coverage report; exit 1; }
 	@echo "100 % branch coverage in the core packages"
 
 unit-slow: $(EVERYTHING) ## run the unit tests that are slow, or need root or a system package
-	@$(PYTEST) $(UNIT) -m "$(SLOW)"
+	@$(PYTEST) -n $(WORKERS) $(UNIT) -m "$(SLOW)"
 
 simulation: $(EVERYTHING) ## run the simulator's scenarios, planted bugs and 250 seeds
 	@$(PYTEST) -n $(WORKERS) tests/simulator/scenarios $(ELSEWHERE)

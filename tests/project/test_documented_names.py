@@ -7,6 +7,8 @@ from functools import cache
 from itertools import pairwise
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 TOP = ("bench", "conf", "deploy", "docs", "kvd", "proto", "tests", "tools", "twisted")
@@ -120,6 +122,7 @@ def missing_names(text):
     return missing - FOREIGN
 
 
+@pytest.mark.slow
 def test_files_and_functions_named_in_the_docs_exist():
     missing = {}
     for page in PAGES:
@@ -131,6 +134,7 @@ def test_files_and_functions_named_in_the_docs_exist():
     assert not missing, f"correct these names, or add them to FOREIGN: {missing}"
 
 
+@pytest.mark.slow
 def test_stale_names_are_detected():
     for stale, current in {
         "kvd/raft/absent.py": "kvd/raft/log.py",
