@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 from contextlib import suppress
 from typing import Any, Final, Protocol, cast
 
@@ -21,7 +22,10 @@ _BUFFER_BYTES: Final = 16 << 10
 # the buffer is flushed early if it holds more than this many bytes
 _JOINED_MAX: Final = 64 << 10
 _UNSENT_BYTES: Final = 128 << 10
-_UNSENT_OPTION: int | None = getattr(socket, "TCP_NOTSENT_LOWAT", None)
+# A Python that was built with old headers, such as conda's, lacks the name on Linux.
+_UNSENT_OPTION: int | None = getattr(
+    socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None
+)
 
 
 class PausableTransport(Protocol):

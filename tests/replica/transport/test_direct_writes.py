@@ -17,6 +17,9 @@ from kvd.replica.transport.outbound_connection import UNSENT_BYTES, OutboundConn
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from tests.net.tls.helpers import Certificates, TlsSession
 
+# conda's Python lacks the name.
+TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+
 
 class Reactor:
     """A fake reactor that records writers but never reports them as writable."""
@@ -126,5 +129,5 @@ def test_kernel_queues_little_data_in_front_of_a_heartbeat(connection, has_tls):
     )
     with socket.socket() as plain.socket:
         outbound.makeConnection(transport)
-        limit = plain.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT)
+        limit = plain.socket.getsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT)
     assert limit == UNSENT_BYTES
