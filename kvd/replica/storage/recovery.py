@@ -24,7 +24,12 @@ from kvd.replica.storage.records import (
     SnapshotReference,
 )
 from kvd.replica.storage.replay import UNREADABLE, WalReplay
-from kvd.replica.storage.segments import IGNORED_NAMES, list_segments, segment_name
+from kvd.replica.storage.segments import (
+    IGNORED_NAMES,
+    Segment,
+    list_segments,
+    segment_name,
+)
 from kvd.replica.storage.snapshots import (
     RECEIVED_SUFFIX,
     SnapshotDirectory,
@@ -100,17 +105,7 @@ def recover(
         return RecoveryResult(RecoveredState(None), snapshots, None)
     # Delete incomplete snapshot files from the previous run.
     remove_files(disk, data.snap_dir, (TEMPORARY, RECEIVED_SUFFIX))
-    # Fsync the directories, because files from a killed process may be visible but not
-    # durable, and recovery depends on them.
-    for directory in (data.member_dir, data.snap_dir, data.wal_dir):
-        disk.sync_directory(directory)
-    names = disk.list(data.wal_dir)
-    segments = list_segments(data.wal_dir, names)
-    if not segments:
-        raise CorruptionError("the WAL is missing", path=data.wal_dir)
-    # Read the last WAL segment from the disk itself. If the previous process exited
-    # after a failed fsync, some of its data may exist only in the page cache.
-    disk.drop_cache(segments[-1].path)
+    names, segments = _list_durable_wal(disk, data)
     notes: list[str] = []
     yield from snapshots.find_newest(identity, notes)
     newest = snapshots.newest or NO_SNAPSHOT
@@ -152,6 +147,22 @@ def recover(
         data.backup_of,
     )
     return RecoveryResult(recovered, snapshots, wal)
+
+
+def _list_durable_wal(disk: Disk, data: DataDir) -> tuple[list[str], list[Segment]]:
+    """Return the WAL directory's file names, and its segments, as they are on disk."""
+    # Fsync the directories, because files from a killed process may be visible but not
+    # durable, and recovery depends on them.
+    for directory in (data.member_dir, data.snap_dir, data.wal_dir):
+        disk.sync_directory(directory)
+    names = disk.list(data.wal_dir)
+    segments = list_segments(data.wal_dir, names)
+    if not segments:
+        raise CorruptionError("the WAL is missing", path=data.wal_dir)
+    # Read the last WAL segment from the disk itself. If the previous process exited
+    # after a failed fsync, some of its data may exist only in the page cache.
+    disk.drop_cache(segments[-1].path)
+    return names, segments
 
 
 def _reopen_wal(
