@@ -77,7 +77,18 @@ class PollSet:
         # connections whose responses are waiting to be sent together
         self._batched: list[PolledConnection] = []
         self._is_reading = False
+        self._users = 1  # the port and its open connections
         self.iteration = 0
+
+    def retain(self) -> None:
+        """Keep the poller open for a connection, which may outlive its port."""
+        self._users += 1
+
+    def release(self) -> None:
+        """Note that the port or a connection has closed. The last closes the poller."""
+        self._users -= 1
+        if not self._users:
+            self._poller.close()
 
     @property
     def is_behind(self) -> bool:

@@ -82,6 +82,8 @@ class TcpListener(tcp.Port):
             self.numberAccepts = self.backlog
             super().doRead()  # type: ignore[no-untyped-call]
         super().connectionLost(reason)  # type: ignore[no-untyped-call]
+        if self._poll_set is not None:
+            self._poll_set.release()
 
 
 class IServerTransport(
@@ -119,9 +121,16 @@ class PolledServer(tcp.Server):
         self._polled = False
         self._half_closed = False  # loseWriteConnection was called
         super().__init__(*accepted)
+        poll_set.retain()
         # Nagle's algorithm would delay a watch event until the previous one is
         # acknowledged.
         self.setTcpNoDelay(True)
+
+    def connectionLost(self, reason: Failure) -> None:
+        was_open = not self.disconnected  # Twisted may report a loss twice.
+        super().connectionLost(reason)
+        if was_open:
+            self._poll_set.release()
 
     # -- Reading -----------------------------------------------------------------------
 

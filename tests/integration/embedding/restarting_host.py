@@ -118,6 +118,7 @@ async def run(reactor, stage, fault):
 async def main(reactor):
     # With its first port, Twisted reserves a descriptor for the life of the process.
     await reactor.listenTCP(0, Factory(), interface="127.0.0.1").stopListening()
+    gc.disable()  # It would close what a member has left open, at an arbitrary time.
     before, members = resources(reactor), []
     for stage in count(-1):  # The first start creates the data that later ones recover.
         for fault in FAULTS:

@@ -68,6 +68,10 @@ class FakePoller:
         self.sockets: dict[int, FakeSocket] = {}
         self.registered: list[int] = []
         self.is_full = False
+        self.closed = False
+
+    def close(self) -> None:
+        self.closed = True
 
     def fileno(self) -> int:
         return 3

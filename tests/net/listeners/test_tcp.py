@@ -43,6 +43,17 @@ def test_all_connections_share_one_reader_registered_with_the_reactor(harness) -
     assert harness.reactor.readers == []
 
 
+def test_poller_is_closed_after_the_port_and_its_last_connection(harness) -> None:
+    _, _, paused = harness.accept()
+    paused.pauseProducing()
+    harness.poll_set.release()  # as the port does
+    for connection in (harness.connection, paused):
+        assert not harness.poller.closed
+        connection.abortConnection()
+        harness.finish_iteration()
+    assert harness.poller.closed
+
+
 def test_all_readable_connections_are_read_in_one_iteration(harness) -> None:
     others = [harness.accept() for _ in range(3)]
     for number, (socket, _, _) in enumerate(others):
