@@ -48,6 +48,7 @@ COMPILED = {
     "features/audit": "*",
     "frontend/admin": "request_counts",
     "frontend/grpc": "*",
+    "frontend/space": "quota",
     "frontend/v2": "authorization key_json key_params key_responses keys watches",
     "frontend/v3": "availability call_counts calls headers life_cycle quota_costs",
     "frontend/v3/auth": "authorization v2_auth_guard",
