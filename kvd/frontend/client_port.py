@@ -46,7 +46,7 @@ from kvd.net.http.screening import (
     CROSS_ORIGIN_MESSAGE,
     Exposure,
     Screen,
-    Verdict,
+    Screening,
     make_private,
 )
 from kvd.net.http2.connection import Http2Connection
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 _BELOW_PREFIX: Final = f"{PREFIX}/"
 _BELOW_IMPORT: Final = "/v2/import/"
 _TOKENS: Final = "/new"
-_SERVE: Final = Verdict.SERVE  # Looking up an enum member is slow.
+_SERVE: Final = Screening.SERVE  # Looking up an enum member is slow.
 _PATHS_OF_V2: Final = ("/v2/", _TOKENS)
 # Any site may link to these pages, which are the same for all users.
 _LINK_TARGETS: Final = ("/", "/ui", "/ui/", "/health", "/metrics", "/version")
@@ -227,12 +227,12 @@ class ClientPort(HttpPort):
         """
         path = line.path
         # Most requests need no screening, which would cost as much as the routing.
-        verdict: Verdict = _SERVE
+        verdict: Screening = _SERVE
         if fields.is_from_browser or self._screen.checks_hosts:
             host = (fields.host if line.host is None else line.host) or b""
             values = dict(reversed(fields.fields))
             verdict = self._screen.check(client, host, values, self._exposure(line))
-            if verdict is Verdict.WRONG_HOST:
+            if verdict is Screening.WRONG_HOST:
                 return path, constant_handler(misdirected_request(host)), 0
         if line.method == "OPTIONS" and path != "*":
             return path, empty, 0
@@ -257,7 +257,7 @@ class ClientPort(HttpPort):
             handler = self._audited(render) if is_audited else render
         if verdict is _SERVE:
             return path, handler, limit
-        if verdict is Verdict.CROSS_ORIGIN:
+        if verdict is Screening.CROSS_ORIGIN:
             return path, self._reject_cross_origin, 0
         return path, partial(_serve_privately, handler), limit
 

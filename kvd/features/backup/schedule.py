@@ -254,7 +254,7 @@ def next_step(
     return Step.WAIT
 
 
-class Verdict(Enum):
+class TimelineState(Enum):
     """What the archive's listing shows about a timeline."""
 
     COMPLETE = "all of its objects are listed"
@@ -265,7 +265,7 @@ class Verdict(Enum):
 
 def verdict(
     timeline: BackupTimeline, chosen: BackupTimeline, tip: Position, *, is_foreign: bool
-) -> Verdict:
+) -> TimelineState:
     """
     Judge the leader's timeline by the names in the archive.
 
@@ -277,9 +277,9 @@ def verdict(
     :param is_foreign: whether the leader's Raft log contradicts the end of ``chosen``.
     """
     if not timeline.chain or timeline.chain[-1].position < tip:
-        return Verdict.INCOMPLETE
+        return TimelineState.INCOMPLETE
     if is_foreign and chosen is timeline:
-        return Verdict.OTHER_WRITER
+        return TimelineState.OTHER_WRITER
     if is_foreign or chosen.generation != timeline.generation:
-        return Verdict.OUTRANKED
-    return Verdict.COMPLETE
+        return TimelineState.OUTRANKED
+    return TimelineState.COMPLETE

@@ -32,8 +32,8 @@ from kvd.features.backup.schedule import (
     Schedule,
     Step,
     Task,
+    TimelineState,
     UploadCursor,
-    Verdict,
     next_step,
     verdict,
 )
@@ -468,14 +468,14 @@ class Uploader:
             return False
         is_foreign = self._source.contradicts(chosen.last)
         found = verdict(timeline, chosen, tip, is_foreign=is_foreign)
-        if found is Verdict.OUTRANKED:
+        if found is TimelineState.OUTRANKED:
             self._is_outranked, cursor.is_verified = True, False
             schedule.verification_finished(now, links)
             raise NotOwner(
                 f"a restore would use timeline {chosen.name}, to which another cluster "
                 "has written; run kvctl backup take-over"
             )
-        if found is Verdict.COMPLETE:
+        if found is TimelineState.COMPLETE:
             defect = await self._read_back(tenure, cursor, timeline, is_thorough)
         else:
             defect = found.value

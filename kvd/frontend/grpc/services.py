@@ -17,7 +17,7 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.life_cycle import ServedMethod
 from kvd.net.http.exchange import ClientIdentity
-from kvd.net.http.screening import CROSS_ORIGIN_MESSAGE, Exposure, Screen, Verdict
+from kvd.net.http.screening import CROSS_ORIGIN_MESSAGE, Exposure, Screen, Screening
 from kvd.net.http2.request_headers import TIMEOUT
 from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
 from kvd.store.mvcc.rpc_errors import Rejection, Status
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 # Maximum length of client input that is quoted in an error message.
 _SHOWN_BYTES: Final = 256
 _SCREENED: Final = {
-    Verdict.CROSS_ORIGIN: Rejection(Status.PERMISSION_DENIED, CROSS_ORIGIN_MESSAGE),
-    Verdict.WRONG_HOST: Rejection(
+    Screening.CROSS_ORIGIN: Rejection(Status.PERMISSION_DENIED, CROSS_ORIGIN_MESSAGE),
+    Screening.WRONG_HOST: Rejection(
         Status.PERMISSION_DENIED, "host-whitelist does not list the requested host"
     ),
 }

@@ -47,7 +47,7 @@ class Exposure(Enum):
     LINK = auto()  # also navigate to it, with any credentials
 
 
-class Verdict(Enum):
+class Screening(Enum):
     """The result of screening a request."""
 
     SERVE = auto()
@@ -81,7 +81,7 @@ class Screen:
         exposure: Exposure,
         *,
         is_grpc: bool = False,
-    ) -> Verdict:
+    ) -> Screening:
         """
         Screen a request.
 
@@ -96,9 +96,9 @@ class Screen:
             and _may_be_rebound(client, fields)
             and _host_name(host) not in self._hosts
         ):
-            return Verdict.WRONG_HOST
+            return Screening.WRONG_HOST
         if not is_browser:
-            return Verdict.SERVE
+            return Screening.SERVE
         is_ambient = _has_ambient_credentials(client, fields)
         is_link = (
             not fields.get(b"origin") and fields.get(b"sec-fetch-mode") == b"navigate"
@@ -110,8 +110,8 @@ class Screen:
             and not (is_link and exposure is Exposure.LINK)
             and self._is_foreign(client, host, fields)
         ):
-            return Verdict.CROSS_ORIGIN
-        return Verdict.SERVE_PRIVATELY if is_ambient else Verdict.SERVE
+            return Screening.CROSS_ORIGIN
+        return Screening.SERVE_PRIVATELY if is_ambient else Screening.SERVE
 
     def _is_foreign(self, client: ClientIdentity, host: bytes, fields: Fields) -> bool:
         """

@@ -9,8 +9,8 @@ from kvd.features.backup.schedule import (
     Schedule,
     Step,
     Task,
+    TimelineState,
     UploadCursor,
-    Verdict,
     next_step,
     verdict,
 )
@@ -69,15 +69,15 @@ def test_next_step_verifies_a_timeline_or_replaces_it_at_its_limits(
 @pytest.mark.parametrize(
     ("own", "other", "is_foreign", "expected"),
     [
-        (timeline(0, 5), None, False, Verdict.COMPLETE),
-        (timeline(0, 5, 6), None, False, Verdict.COMPLETE),
-        (timeline(0, 5), timeline(5, nonce=1), False, Verdict.COMPLETE),
-        (timeline(), None, False, Verdict.INCOMPLETE),
-        (timeline(0, 4), None, False, Verdict.INCOMPLETE),
-        (timeline(0, 4), timeline(9, nonce=1), True, Verdict.INCOMPLETE),
-        (timeline(0, 5, 9), None, True, Verdict.OTHER_WRITER),
-        (timeline(0, 5), timeline(9, nonce=1), True, Verdict.OUTRANKED),
-        (timeline(0, 5), timeline(5, generation=2), False, Verdict.OUTRANKED),
+        (timeline(0, 5), None, False, TimelineState.COMPLETE),
+        (timeline(0, 5, 6), None, False, TimelineState.COMPLETE),
+        (timeline(0, 5), timeline(5, nonce=1), False, TimelineState.COMPLETE),
+        (timeline(), None, False, TimelineState.INCOMPLETE),
+        (timeline(0, 4), None, False, TimelineState.INCOMPLETE),
+        (timeline(0, 4), timeline(9, nonce=1), True, TimelineState.INCOMPLETE),
+        (timeline(0, 5, 9), None, True, TimelineState.OTHER_WRITER),
+        (timeline(0, 5), timeline(9, nonce=1), True, TimelineState.OUTRANKED),
+        (timeline(0, 5), timeline(5, generation=2), False, TimelineState.OUTRANKED),
     ],
 )
 def test_verdict_on_a_timeline_follows_from_what_a_restore_would_choose(

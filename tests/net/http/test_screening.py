@@ -4,7 +4,7 @@ import pytest
 
 from kvd.config import Config
 from kvd.net.http.exchange import ClientIdentity
-from kvd.net.http.screening import Exposure, Screen, Verdict
+from kvd.net.http.screening import Exposure, Screen, Screening
 
 NAMED = "https://console.example"
 
@@ -15,7 +15,7 @@ def is_foreign(origin, host, site="", cors=()):
         fields[b"sec-fetch-site"] = site.encode()
     screen = Screen(Config(cors=cors))
     verdict = screen.check(ClientIdentity(), host.encode(), fields, Exposure.NONE)
-    return verdict is Verdict.CROSS_ORIGIN
+    return verdict is Screening.CROSS_ORIGIN
 
 
 @pytest.mark.parametrize(
