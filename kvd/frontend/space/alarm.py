@@ -92,7 +92,7 @@ class NoSpaceAlarm:
         own_id = self._node.member_id
         if self.is_raising or own_id in self.raised_by:
             return
-        quota = self._limit.enforced_bytes
+        quota = self._limit.current.enforced_bytes
 
         def on_proposed(_: bool) -> None:
             self.is_raising = False
@@ -121,7 +121,9 @@ class NoSpaceAlarm:
         has_polled, self._has_polled = self._has_polled, True
         self._sightings = {}
         for member_id in self.raised_by:
-            quota = min(self._limit.enforced_bytes, self._limit.bytes_of(member_id))
+            quota = min(
+                self._limit.current.enforced_bytes, self._limit.bytes_of(member_id)
+            )
             free = quota - size
             # An alarm from before this member's start may be due to a smaller quota.
             first = free if has_polled else 0

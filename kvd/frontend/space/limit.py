@@ -30,7 +30,6 @@ class QuotaLimit:
     Applies :func:`kvd.frontend.space.policy.decide_limits` to this member.
 
     :ivar current: the last decision.
-    :ivar enforced_bytes: the quota in force, or :data:`UNLIMITED`.
     :ivar problem: why this member's memory is too small for the data, or empty.
     """
 
@@ -41,7 +40,6 @@ class QuotaLimit:
         self._configured_bytes: Final = size
         self._is_explicit: Final = bool(config.quota_backend_bytes)
         self.current = Limits(size, size, size, size)
-        self.enforced_bytes = size
         self.problem = ""
         self._peak_bytes = 0
         self._is_disk_too_small = self._has_logged_quota = False
@@ -98,7 +96,7 @@ class QuotaLimit:
     def bytes_of(self, member_id: int) -> int:
         """Return a peer's last reported quota, or else the one in force here."""
         peer = self._peers.get(member_id)
-        return peer.quota_bytes if peer else self.enforced_bytes
+        return peer.quota_bytes if peer else self.current.enforced_bytes
 
     def describe_target(self) -> str:
         """Name what limits the history."""
@@ -133,7 +131,6 @@ class QuotaLimit:
             live_bytes=live_bytes,
             used_bytes=used_bytes,
         )
-        self.enforced_bytes = self.current.enforced_bytes
         self._check_disk(live_bytes, report.disk_bytes)
         self._check_memory(live_bytes)
 
@@ -159,7 +156,7 @@ class QuotaLimit:
     def _check_memory(self, live_bytes: int) -> None:
         own = self._configured_bytes
         problem = ""
-        if own < min(live_bytes, self.enforced_bytes):
+        if own < min(live_bytes, self.current.enforced_bytes):
             problem = (
                 f"the data exceeds the {own >> 20} MiB that this member's memory "
                 "allows; give it more memory, delete keys, or set quota-backend-bytes"

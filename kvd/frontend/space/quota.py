@@ -173,7 +173,7 @@ class Quota:
     @property
     def bytes_max(self) -> int:
         """The quota in force in bytes, or -1 if there is none."""
-        enforced = self.limit.enforced_bytes
+        enforced = self.limit.current.enforced_bytes
         return -1 if enforced == UNLIMITED else enforced
 
     @property
@@ -186,7 +186,7 @@ class Quota:
     def free_bytes(self) -> int:
         """The part of the quota that is neither used nor reserved."""
         used = self._v2.size + self._v3.size + self._node.proposals.reserved_bytes
-        return self.limit.enforced_bytes - used
+        return self.limit.current.enforced_bytes - used
 
     @property
     def leases_max(self) -> int:
@@ -294,12 +294,12 @@ class Quota:
 
     def _is_full(self, cost: int) -> bool:
         """Return whether waiting cannot help. Writes in flight do not count."""
-        is_over = self.live_bytes + cost >= self.limit.enforced_bytes
+        is_over = self.live_bytes + cost >= self.limit.current.enforced_bytes
         return is_over and not self._v2.has_garbage
 
     def _raise_alarm(self) -> None:
         """Raise the alarm, unless just one oversized write is the cause."""
-        if is_nearly_full(self.live_bytes, self.limit.enforced_bytes):
+        if is_nearly_full(self.live_bytes, self.limit.current.enforced_bytes):
             self._alarm.raise_alarm(self.live_bytes, self._reject_if_full)
 
     def _reject_if_full(self) -> None:
@@ -320,7 +320,7 @@ class Quota:
 
     def _must_free_history(self, wait_seconds_max: float) -> bool:
         # Writes through other members do not wait for this one's history.
-        if self._garbage_bytes() > self.limit.enforced_bytes:
+        if self._garbage_bytes() > self.limit.current.enforced_bytes:
             return True
         waited = 0.0
         if oldest := next(iter(self._waiting.values()), None):

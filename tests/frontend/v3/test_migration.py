@@ -31,7 +31,8 @@ def test_invalid_key_import_is_rejected(member):
 
 
 def test_imported_keys_count_against_the_backend_quota(member):
-    member.api.context.quota.limit.enforced_bytes = 2000
+    limit = member.api.context.quota.limit
+    limit.current = limit.current._replace(enforced_bytes=2000)
     for _ in range(10):  # neither reservations nor replaced values add up
         assert "header" in import_key(member)
     response = import_key(member, value=base64("x" * 2000))
@@ -58,7 +59,8 @@ def test_write_without_its_own_handler_is_served_within_the_quota(
 ):
     monkeypatch.delattr(MigrationService, "import_keys")
     member = AuditedPort(tmp_path)
-    member.api.context.quota.limit.enforced_bytes = 2000
+    limit = member.api.context.quota.limit
+    limit.current = limit.current._replace(enforced_bytes=2000)
     assert import_key(member)["header"]["revision"] == str(2**50 + 1)
     response = import_key(member, value=base64("x" * 2000))
     assert response["message"] == rpc_errors.NO_SPACE.text

@@ -332,7 +332,8 @@ def test_only_methods_exempt_from_auth_can_be_called_without_credentials(cluster
 def test_denied_put_is_not_proposed_and_uses_no_quota(cluster):
     """A denied put does not raise the NOSPACE alarm either."""
     cluster.become("ann")
-    cluster.context.quota.limit.enforced_bytes = cluster.v3.size + 1000
+    limit = cluster.context.quota.limit
+    limit.current = limit.current._replace(enforced_bytes=cluster.v3.size + 1000)
     outcome = cluster.start("Put", pb.PutRequest(key=b"/x", value=b"x" * 9000))
     cluster.member.iterate()
     assert outcome == [rpc_errors.PERMISSION_DENIED]

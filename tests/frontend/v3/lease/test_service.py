@@ -107,9 +107,11 @@ def service():
 
 def test_grant_is_rejected_when_the_quota_is_full():
     service = LeaseHarness()
-    service.context.quota.limit.enforced_bytes = 100
+    limit = service.context.quota.limit
+    limit.current = limit.current._replace(enforced_bytes=100)
     assert service.grant(60) == rpc_errors.NO_SPACE
-    service.context.quota.limit.enforced_bytes = 1 << 20
+    limit = service.context.quota.limit
+    limit.current = limit.current._replace(enforced_bytes=1 << 20)
     assert service.grant(60).TTL == 60
 
 
