@@ -46,15 +46,19 @@ def _connection_header(*, is_http10: bool, last: bool) -> bytes:
     return b"Connection: keep-alive\r\n" if is_http10 else b"Connection: close\r\n"
 
 
+def named_origins(cors: Sequence[str]) -> frozenset[bytes]:
+    """Return the origins that ``cors`` names, which may write and use credentials."""
+    return frozenset(origin.encode() for origin in cors if origin not in {"*", ""})
+
+
 class ResponseEncoder:
     """Encodes HTTP/1 responses, and caches the ``Date`` header for one second."""
 
     def __init__(self, *, cors: Sequence[str], wall_time_ns: Callable[[], int]) -> None:
         # The CORS headers of each named origin, whose pages may also use credentials.
         self._named_cors = {
-            origin.encode(): (_CREDENTIALS + _CORS.format(origin=origin)).encode()
-            for origin in cors
-            if origin not in {"*", ""}
+            origin: (_CREDENTIALS + _CORS.format(origin=origin.decode())).encode()
+            for origin in named_origins(cors)
         }
         self._wall_time_ns = wall_time_ns
         self._second = -1

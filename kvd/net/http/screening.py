@@ -19,6 +19,7 @@ from kvd.net.http.headers import (
     is_from_browser,
     is_websocket,
 )
+from kvd.net.http.response_framing import named_origins
 
 Fields: TypeAlias = Mapping[bytes, bytes]
 """The first value of each header field, by its lowercase name."""
@@ -67,10 +68,7 @@ class Screen:
         hosts = config.host_whitelist
         self.checks_hosts: Final = bool(hosts) and "*" not in hosts
         self._hosts: Final = frozenset(map(str.encode, hosts))
-        self._named_origins: Final = frozenset(map(str.encode, config.cors)) - {
-            b"*",
-            b"",
-        }
+        self._named_origins: Final = named_origins(config.cors)
         self._allows_any_reader: Final = "*" in config.cors
 
     def check(
