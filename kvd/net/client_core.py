@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import re
 from base64 import b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple
 from urllib.parse import quote
@@ -96,15 +96,23 @@ class Endpoint(NamedTuple):
         return "" if self.socket_path else quote(self.path, safe="/%:!$&'()*+,;=")
 
 
+def is_mounted(configured: Iterable[Endpoint]) -> bool:
+    """
+    Return whether an endpoint has a path, so that it is a site or a reverse proxy.
+
+    The login may depend on it, and the members' own ports would bypass it.
+    """
+    return any(endpoint.prefix for endpoint in configured)
+
+
 def may_discover(advertised: Endpoint, configured: Sequence[Endpoint]) -> bool:
     """
     Return whether a client may send requests, and its password, to an advertised URL.
 
-    An endpoint with a path is a site or a reverse proxy. The login may depend on it,
-    and the members' own ports would bypass it. If all configured endpoints use TLS, a
-    member must not make the client send credentials in clear text.
+    If all configured endpoints use TLS, a member must not make the client send
+    credentials in clear text.
     """
-    if any(endpoint.prefix for endpoint in configured):
+    if is_mounted(configured):
         return False
     return advertised.secure or not all(endpoint.secure for endpoint in configured)
 

@@ -24,7 +24,7 @@ from kvd.health.findings import Level
 from kvd.health.links import check_links
 from kvd.health.member import Member
 from kvd.health.observations import Metrics, Observation
-from kvd.net.client_core import parse_endpoint
+from kvd.net.client_core import is_mounted, parse_endpoint
 
 INTERVAL_SECONDS: Final = 10
 _HEALTH: Final = "/health"
@@ -102,8 +102,8 @@ def _connect_and_list_members(context: Context) -> tuple[Cluster, Sequence[Membe
     cluster = context.connect(sync=False)
     try:
         members = MembershipClient(cluster).members()
-        is_mounted = any(parse_endpoint(url).prefix for url in cluster.endpoints)
-        if any(it.has_started and (is_mounted or not it.client_urls) for it in members):
+        has_path = is_mounted(map(parse_endpoint, cluster.endpoints))
+        if any(it.has_started and (has_path or not it.client_urls) for it in members):
             members = _with_working_endpoints(cluster, members)
         return cluster, members
     except ClusterError as error:
