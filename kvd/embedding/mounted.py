@@ -18,6 +18,7 @@ from zope.interface import implementer
 
 from kvd.base.twisted_compat import transport_of_request
 from kvd.embedding.inprocess import user_name
+from kvd.net.admission.control import SHED
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import Call, CallRequest, split_header_lines
 from kvd.net.http.common_responses import plain_error
@@ -184,7 +185,11 @@ class WebRequestResponseWriter:
 
     def reject(self, why: str) -> None:
         """Respond with status 503, because the member is not serving requests."""
-        self.write_response(plain_error(503, why), b"")
+        # Over HTTP/2, the site would keep a shed request until its rejection is read.
+        if why == SHED and self._request.clientproto == b"HTTP/2":
+            self.abort()
+        else:
+            self.write_response(plain_error(503, why), b"")
 
     def abort(self) -> None:
         """Close the connection, or reset the HTTP/2 stream."""

@@ -509,6 +509,16 @@ class MemoryLedger:
         """Whether so much memory is in use that busy connections must slow down."""
         return 2 * self.used_bytes > self.budget_bytes
 
+    def is_overrun_for(self, flow: Flow, *, is_probe: bool) -> bool:
+        """
+        Return whether a client's new request must be shed before it is charged.
+
+        A site cannot be paused, and may read requests faster than the ledger sheds
+        them. Probes have some headroom, since they may share a flood's address.
+        """
+        is_overrun = self.used_bytes > (3 if is_probe else 2) * self.budget_bytes
+        return is_overrun and flow.principal.reserved_bytes > 0
+
     def reserve(
         self,
         flow: Flow,

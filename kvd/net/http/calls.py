@@ -211,12 +211,9 @@ class Call:
         self._flow = client.flow
         if self._request.web_request is None:
             return
-        # A site cannot be paused, and may read requests faster than the ledger sheds
-        # them. Probes have some headroom, since they may share a flood's address.
         ledger = server.admission.ledger
-        budgets = 3 if self.request_line_starts_with(server.early) else 2
-        is_overrun = ledger.used_bytes > budgets * ledger.budget_bytes
-        if is_overrun and self._flow.principal.reserved_bytes:
+        is_probe = self.request_line_starts_with(server.early)
+        if ledger.is_overrun_for(self._flow, is_probe=is_probe):
             self._shed(True)
         else:
             self._memory = ledger.reserve(self._flow, self._shed)
@@ -228,9 +225,7 @@ class Call:
         return max(_MOUNTED_BYTES + self._request.held_bytes, SMALL_BYTES)
 
     def _shed(self, _is_shed: bool) -> None:
-        # Over HTTP/2, the site would keep the request until its rejection is read.
-        site_request = self._request.web_request
-        if self.has_started or (site_request and site_request.clientproto == b"HTTP/2"):
+        if self.has_started:
             self.abort()
         else:
             self.reject(SHED)
