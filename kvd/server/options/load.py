@@ -134,25 +134,14 @@ def load(
             "heartbeat-interval: 50 instead"
         )
     if not proxy and "data-dir" not in unreliable and is_new(config.data_dir):
-        first_start_problems = [*bootstrap_problems(config, given, unreliable)]
         former = _former_data_dir(given, environ, is_embedded=is_embedded)
-        if former and not is_new(former):
-            first_start_problems.append(
-                f"data-dir: {config.data_dir} is empty, but {former} may hold this "
-                f"member's data; set data-dir to {former}, or move that directory"
-            )
-        collector.problems.extend(first_start_problems)
-        collector.is_transient |= bool(first_start_problems)
+        collector.check_first_start(
+            config, "" if not former or is_new(former) else former
+        )
     if proxy and not unreliable & {"proxy", "data-dir"} and is_new(config.data_dir):
         collector.problems.extend(proxy_problems(config, given))
     collector.warn_about_ignored_options()
-    if collector.problems:
-        warnings = (f"warning: {line}" for line in collector.warnings)
-        raise ConfigError(
-            [*collector.problems, *warnings],
-            unread=collector.unread,
-            is_transient=collector.is_transient,
-        )
+    collector.raise_problems()
     config, lines = fit_memory_limit(config, given, memory_limit_bytes)
     collector.warnings.extend(lines)
     return Loaded(config, (*collector.warnings,), path, given, collector.has_unknown)
@@ -272,6 +261,28 @@ class _SettingsCollector:
         self.invalid.add(name)
         if given.flag and not isinstance(error, UnusableValueError):
             self.unread = True
+
+    def check_first_start(self, config: Config, former_dir: str) -> None:
+        """
+        Validate the options that apply only to an empty data directory.
+
+        :param former_dir: an earlier release's default directory, if it holds a member.
+        """
+        unreliable = self.options_with_unknown_value()
+        problems = [*bootstrap_problems(config, self.given, unreliable)]
+        if former_dir:
+            problems.append(
+                f"data-dir: {config.data_dir} is empty, but {former_dir} may hold this "
+                f"member's data; set data-dir to {former_dir}, or move that directory"
+            )
+        self.problems.extend(problems)
+        self.is_transient |= bool(problems)
+
+    def raise_problems(self) -> None:
+        """Raise a ConfigError with all problems and warnings, if there is a problem."""
+        if self.problems:
+            lines = [*self.problems, *(f"warning: {line}" for line in self.warnings)]
+            raise ConfigError(lines, unread=self.unread, is_transient=self.is_transient)
 
     def warn_about_ignored_options(self) -> None:
         """
