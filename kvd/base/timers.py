@@ -1,11 +1,11 @@
-"""Runs periodic tasks, and aligns them so that an idle process wakes up less often."""
+"""Timers. Periodic ones are aligned, so that an idle process wakes up less often."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
@@ -27,6 +27,38 @@ def align_timers(clock: IReactorTime) -> None:
     machine would start elections at the same instant.
     """
     setattr(clock, _ORIGIN, clock.seconds())
+
+
+class Timer:
+    """A delayed call that is pending at most once, and can be canceled at any time."""
+
+    def __init__(self) -> None:
+        self._call: IDelayedCall | None = None
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the call is scheduled. That is false while its function runs."""
+        return self._call is not None
+
+    def start(self, clock: IReactorTime, seconds: float, work: _Work) -> None:
+        """Schedule a call, unless one is pending."""
+        if self._call is None:
+            self._call = clock.callLater(seconds, self._run, work)
+
+    def restart(self, clock: IReactorTime, seconds: float, work: _Work) -> None:
+        """Schedule a call in place of the pending one, if there is one."""
+        self.cancel()
+        self.start(clock, seconds, work)
+
+    def cancel(self) -> None:
+        """Cancel the pending call, if there is one."""
+        call, self._call = self._call, None
+        if call is not None and call.active():
+            call.cancel()
+
+    def _run(self, work: _Work) -> None:
+        self._call = None
+        work()
 
 
 class Timers:

@@ -13,8 +13,9 @@ from typing import Final, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
+from kvd.base.timers import Timer
 from kvd.client.ownership import with_cleanup
 from kvd.client.timeouts import report_contention
 
@@ -50,7 +51,7 @@ class LocalQueue:
     # The queued waiters whose timeouts do not know yet that the resource is busy.
     _unaware: set[Waiter] = attrs.field(factory=set)
     _admitted: set[Waiter] = attrs.field(factory=set)
-    _timer: IDelayedCall | None = None
+    _timer: Timer = attrs.field(factory=Timer, init=False)
 
     def run(self, wait: Callable[[Waiter], Awaitable[T]], group: str) -> Deferred[T]:
         """Call ``wait`` in its turn. It counts as a waiter until it completes."""
@@ -103,13 +104,11 @@ class LocalQueue:
     def _admit_soon(self) -> None:
         # Waiters are often canceled together. The delay keeps each of them from being
         # started by the cancellation of the one before.
-        if self._queued and self._timer is None:
-            self._timer = self._clock.callLater(0, self._admit_queued)
-        elif not self._queued and self._timer is not None:
+        if self._queued:
+            self._timer.start(self._clock, 0, self._admit_queued)
+        else:
             self._timer.cancel()
-            self._timer = None
 
     def _admit_queued(self) -> None:
-        self._timer = None
         while self._queued and self._admit(next(iter(self._queued))):
             pass

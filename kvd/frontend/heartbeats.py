@@ -11,8 +11,9 @@ from typing import Final, Protocol
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
+from kvd.base.timers import Timer
 from kvd.errors import Unavailable
 from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
@@ -51,23 +52,21 @@ class Heartbeats:
     _streams: dict[HeartbeatStream, Flow] = attrs.field(factory=dict, init=False)
     # The streams whose heartbeat is queued in the scheduler. They get no second one.
     _queued: set[HeartbeatStream] = attrs.field(factory=set, init=False)
-    _timer: IDelayedCall | None = attrs.field(default=None, init=False)
+    _timer: Timer = attrs.field(factory=Timer, init=False)
 
     def add(self, stream: HeartbeatStream, flow: Flow) -> None:
         """Start a stream's heartbeats, and charge their CPU time to ``flow``."""
         self._streams[stream] = flow
-        if self._timer is None:
-            self._timer = self._clock.callLater(HEARTBEAT_SECONDS, self._start_round)
+        self._timer.start(self._clock, HEARTBEAT_SECONDS, self._start_round)
 
     def discard(self, stream: HeartbeatStream) -> None:
         """Stop a stream's heartbeats, if it has any."""
         self._streams.pop(stream, None)
-        if not self._streams and self._timer is not None:
+        if not self._streams:
             self._timer.cancel()
-            self._timer = None
 
     def _start_round(self) -> None:
-        self._timer = self._clock.callLater(HEARTBEAT_SECONDS, self._start_round)
+        self._timer.start(self._clock, HEARTBEAT_SECONDS, self._start_round)
         self._read_index().addCallbacks(
             lambda _: self._queue_batch(list(self._streams)),
             lambda failure: failure.trap(Unavailable),

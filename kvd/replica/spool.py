@@ -18,11 +18,12 @@ from typing import Final
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.base.timers import Timer
 from kvd.errors import ArchiveError
 from kvd.net.admission.principals import client_network
 from kvd.net.admission.scheduler import Scheduler
@@ -200,12 +201,12 @@ class Spool:
         self._is_filling = self._is_queued = False
         self._writes = 0
         self._error: Exception | None = None
-        self._timer: IDelayedCall | None = None
+        self._timer = Timer()
 
     def start(self) -> None:
         """Reserve disk space, and start the periodic check."""
         self._spooler.reserve(self)
-        self._timer = self._spooler.clock.callLater(CHECK_SECONDS, self._check)
+        self._timer.start(self._spooler.clock, CHECK_SECONDS, self._check)
 
     def __iter__(self) -> Spool:
         return self
@@ -231,8 +232,7 @@ class Spool:
         self._blocks.clear()
         self._pending.clear()
         self._spooler.release(self)
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        self._timer.cancel()
         file, self._file = self._file, None
         if file is not None:
             file.delete()
@@ -258,7 +258,7 @@ class Spool:
 
     def _check(self) -> None:
         spooler = self._spooler
-        self._timer = spooler.clock.callLater(CHECK_SECONDS, self._check)
+        self._timer.start(spooler.clock, CHECK_SECONDS, self._check)
         spooler.evict_if_short()
         if self._chunks is None:
             return

@@ -12,7 +12,6 @@ from typing import Any, Final, cast
 import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import (
-    IDelayedCall,
     IProtocol,
     IPushProducer,
     IReactorTime,
@@ -21,6 +20,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from twisted.web.iweb import IResponse
 
+from kvd.base.timers import Timer
 from kvd.client.errors import BadResponse, ClientError
 from kvd.client.failover import Failover
 from kvd.client.limits import Limits
@@ -148,7 +148,7 @@ class StreamHealthMonitor:
     _open: dict[ResponseStream, Callable[[float], None]] = attrs.field(
         factory=dict, init=False
     )
-    _probing: IDelayedCall | None = attrs.field(default=None, init=False)
+    _probing: Timer = attrs.field(factory=Timer, init=False)
 
     def read(
         self,
@@ -183,20 +183,18 @@ class StreamHealthMonitor:
         self, responses: ResponseStream, confirmed: Callable[[float], None]
     ) -> None:
         self._open[responses] = confirmed
-        if self._probing is None:
-            self._schedule_health_probe()
+        self._schedule_health_probe()
 
         def on_stream_closed() -> None:
             del self._open[responses]
-            if not self._open and self._probing is not None:
+            if not self._open:
                 self._probing.cancel()
-                self._probing = None
 
         with_cleanup(on_stream_closed, responses.finished)
 
     def _schedule_health_probe(self) -> None:
         seconds = self._limits.watch_idle_seconds
-        self._probing = self._clock.callLater(seconds, self._probe_all_endpoints)
+        self._probing.start(self._clock, seconds, self._probe_all_endpoints)
 
     def _probe_all_endpoints(self) -> None:
         self._schedule_health_probe()

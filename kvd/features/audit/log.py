@@ -34,6 +34,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.base.timers import Timer
 from kvd.errors import ConfigError
 from kvd.replica.storage.worker import Worker
 
@@ -181,12 +182,12 @@ class AuditLog:
         self._batch_bytes = self._batch_error_bytes = 0
         self._waiting_bytes = self._error_bytes = 0
         self._errors: dict[_ErrorKey, _ErrorLineRateLimit] = {}
-        self._summary_call: IDelayedCall | None = None
+        self._summary_call = Timer()
         # Writes that need several audit lines and wait for buffer space, oldest first.
         # Each item holds the arguments of a write_continuation_lines() call.
         self._backlog: deque[tuple[Iterator[str], int, str, str]] = deque()
         self._backlog_bytes = 0
-        self._drain_call: IDelayedCall | None = None
+        self._drain_call = Timer()
         self._call: IDelayedCall | None = None
         self._is_writing = False
         self._is_failing = self._is_closed = False
@@ -285,9 +286,9 @@ class AuditLog:
             # share one.
             _, _, result = client
             client = ("", "", result)
-        if self._summary_call is None and not self._is_closed:
-            self._summary_call = self._clock.callLater(
-                SUMMARY_SECONDS, self._log_suppressed_line_counts
+        if not self._is_closed:
+            self._summary_call.start(
+                self._clock, SUMMARY_SECONDS, self._log_suppressed_line_counts
             )
         errors = self._errors.setdefault(client, _ErrorLineRateLimit())
         if errors.size < ERROR_BYTES_PER_SECOND and self._has_space_for_error_lines():
@@ -304,10 +305,9 @@ class AuditLog:
         For each client, log how many audit lines its rate limit suppressed. Then reset
         the limits.
         """
-        self._summary_call = None
         if not (self._has_space_for_error_lines() or self._is_closed):
-            self._summary_call = self._clock.callLater(
-                SUMMARY_SECONDS, self._log_suppressed_line_counts
+            self._summary_call.start(
+                self._clock, SUMMARY_SECONDS, self._log_suppressed_line_counts
             )
             return
         counted, self._errors = self._errors, {}
@@ -354,23 +354,16 @@ class AuditLog:
             if self._clock.seconds() >= deadline and not self._is_closed:
                 delay = 0.0
                 break
-        if self._backlog and self._drain_call is None and not self._is_closed:
-            self._drain_call = self._clock.callLater(
-                delay, self._resume_buffering_waiting_lines
-            )
-
-    def _resume_buffering_waiting_lines(self) -> None:
-        self._drain_call = None
-        self._buffer_waiting_lines()
+        if self._backlog and not self._is_closed:
+            self._drain_call.start(self._clock, delay, self._buffer_waiting_lines)
 
     async def close(self) -> None:
         """
         Flush all buffered lines, giving up after ``CLOSE_SECONDS`` if the disk hangs.
         """
         self._is_closed = True
-        for timer in (self._summary_call, self._drain_call):
-            if timer is not None:
-                timer.cancel()
+        self._summary_call.cancel()
+        self._drain_call.cancel()
         self._log_suppressed_line_counts()
         # Raise the buffer limit, so that all audit lines that are still waiting fit.
         self._waiting_bytes_max += 2 * BACKLOG_BYTES_MAX

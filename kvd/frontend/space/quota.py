@@ -17,11 +17,11 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.base.timers import Timers
+from kvd.base.timers import Timer, Timers
 from kvd.config import Config
 from kvd.errors import KvdError, Unavailable, UnavailableReason
 from kvd.frontend.space.alarm import NoSpaceAlarm, is_nearly_full, propose_internal
@@ -141,7 +141,7 @@ class Quota:
         self._bytes_until_check = 0
         self._overdraw_at_bytes = 0  # what must be saved before the next overdraft
         self._waiting: Final[dict[Deferred[None], _WaitingWrite]] = {}
-        self._retry: IDelayedCall | None = None
+        self._retry = Timer()
         self._is_compacting = False
         self._log_not_before = 0.0
         self._lease_warning_not_before = 0.0
@@ -164,9 +164,7 @@ class Quota:
         self.collector.stop()
         for admitted in list(self._waiting):
             self._finish_waiting(admitted, UnavailableReason.STOPPED)
-        if self._retry is not None:
-            self._retry.cancel()
-            self._retry = None
+        self._retry.cancel()
 
     # -- Sizes -------------------------------------------------------------------------
 
@@ -309,8 +307,8 @@ class Quota:
 
     def _schedule_retry(self) -> None:
         self._v3.watchers.needs_space = bool(self._waiting)
-        if self._waiting and self._retry is None:
-            self._retry = self._clock.callLater(RETRY_SECONDS, self._retry_waiting)
+        if self._waiting:
+            self._retry.start(self._clock, RETRY_SECONDS, self._retry_waiting)
 
     def _garbage_bytes(self) -> int:
         return self._v3.size - self._v3.readable_size
@@ -341,7 +339,6 @@ class Quota:
         return True
 
     def _retry_waiting(self) -> None:
-        self._retry = None
         now = self._clock.seconds()
         for admitted, write in list(islice(self._waiting.items(), _RETRIES_MAX)):
             if write.cost < self.free_bytes or self._overdraw(write.cost):

@@ -7,8 +7,8 @@ from math import inf
 from typing import Final
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
 
+from kvd.base.timers import Timer
 from kvd.frontend.v3.calls import (
     Caller,
     Encoded,
@@ -64,7 +64,7 @@ class Availability:
         self._has_leader = False
         self._is_stalled = False
         self._leader_lost_at = -inf
-        self._call: IDelayedCall | None = None
+        self._call = Timer()
         self._streams: dict[_RequireLeaderStream, None] = {}
 
     def start(self) -> None:
@@ -75,9 +75,7 @@ class Availability:
 
     def stop(self) -> None:
         """Cancel the timer that closes streams when there is no leader."""
-        if self._call is not None:
-            self._call.cancel()
-            self._call = None
+        self._call.cancel()
 
     def is_leaderless(self) -> bool:
         """Return whether requests that require a leader are being rejected."""
@@ -146,19 +144,18 @@ class Availability:
         self._has_leader = has_leader
         if self._has_leader:
             self.stop()
-        elif self._call is None:
+        else:
             seconds = NO_LEADER_ELECTION_TIMEOUTS * self._election_seconds
-            self._call = self._clock.callLater(seconds, self._close_streams)
+            self._call.start(self._clock, seconds, self._close_streams)
 
     def _close_streams(self) -> None:
         """
         Close one batch of streams, and schedule the rest for later reactor iterations.
         """
-        self._call = None
         for stream in list(self._streams)[:CLOSE_BATCH_MAX]:
             stream.abort()
         if self._streams:
-            self._call = self._clock.callLater(0, self._close_streams)
+            self._call.start(self._clock, 0, self._close_streams)
 
 
 class _RequireLeaderStream:

@@ -7,8 +7,9 @@ from collections.abc import Callable
 from typing import Final
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
+from kvd.base.timers import Timer
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 from kvd.store.protobuf.messages import (
@@ -43,7 +44,7 @@ class HealthService:
         self._watches: Final[dict[_HealthWatch, None]] = {}
         self.polled_status = 0
         self._outdated: deque[_HealthWatch] = deque()
-        self._call: IDelayedCall | None = None
+        self._call = Timer()
 
     def status(self) -> int:
         """Return ``SERVING`` or ``NOT_SERVING``."""
@@ -68,18 +69,17 @@ class HealthService:
     def subscribe(self, watch: _HealthWatch) -> None:
         """Notify a stream of each change of ``polled_status``."""
         self._watches[watch] = None
-        if self._call is None:
+        if not self._call.is_pending:
             self._poll()
 
     def unsubscribe(self, watch: _HealthWatch) -> None:
         """Stop notifying a stream."""
         self._watches.pop(watch, None)
-        if not self._watches and self._call is not None:
+        if not self._watches:
             self._call.cancel()
-            self._call = None
 
     def _poll(self) -> None:
-        self._call = self._clock.callLater(POLL_SECONDS, self._poll)
+        self._call.start(self._clock, POLL_SECONDS, self._poll)
         status = self.status()
         if status != self.polled_status:
             self.polled_status, self._outdated = status, deque(self._watches)

@@ -7,9 +7,10 @@ from typing import Any, Final, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
+from kvd.base.timers import Timer
 from kvd.frontend.v3.long_responses import make_abortable
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.rpc_errors import Rejection
@@ -52,7 +53,7 @@ class RevisionPinningReads:
         self._clock = clock
         # The reads in flight, keyed by their Deferred results.
         self._reads: dict[Deferred[Any], _RevisionPinningRead] = {}
-        self._timer: IDelayedCall | None = None
+        self._timer = Timer()
 
     def track(
         self,
@@ -73,9 +74,8 @@ class RevisionPinningReads:
 
         def on_read_finished(outcome: T | Failure) -> T | Failure:
             del self._reads[result]
-            if not self._reads and self._timer is not None:
+            if not self._reads:
                 self._timer.cancel()
-                self._timer = None
             return outcome
 
         result.addBoth(on_read_finished)
@@ -83,13 +83,10 @@ class RevisionPinningReads:
         return result
 
     def _schedule_overdue_check(self) -> None:
-        if self._reads and self._timer is None:
-            self._timer = self._clock.callLater(
-                CHECK_SECONDS, self._abort_overdue_reads
-            )
+        if self._reads:
+            self._timer.start(self._clock, CHECK_SECONDS, self._abort_overdue_reads)
 
     def _abort_overdue_reads(self) -> None:
-        self._timer = None
         store, now = self._store, self._clock.seconds()
         compacted = store.compacted_revision
         overdue = []

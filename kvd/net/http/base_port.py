@@ -7,10 +7,11 @@ from functools import partial
 from heapq import nlargest
 from typing import TYPE_CHECKING, cast
 
-from twisted.internet.interfaces import IDelayedCall, IProtocol, IReactorTime
+from twisted.internet.interfaces import IProtocol, IReactorTime
 from twisted.internet.protocol import Factory
 
 from kvd.base.after_reading import AfterReading
+from kvd.base.timers import Timer
 from kvd.config import Config
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.principals import Flow
@@ -87,7 +88,7 @@ class BasePort(Factory):
             clock, AfterReading(clock), config
         )
         self.scheduler = self.admission.scheduler
-        self._sweep_call: IDelayedCall | None = None
+        self._sweep_call = Timer()
 
     def route(
         self,
@@ -245,16 +246,9 @@ class BasePort(Factory):
 
     def _set_deadline(self, connection: PortConnection, seconds: float) -> None:
         self.deadlines[connection] = self.clock.seconds() + seconds
-        self._schedule_timeout_check()
-
-    def _schedule_timeout_check(self) -> None:
-        if self._sweep_call is None:
-            self._sweep_call = self.clock.callLater(
-                _SWEEP_SECONDS, self._check_timeouts
-            )
+        self._sweep_call.start(self.clock, _SWEEP_SECONDS, self._check_timeouts)
 
     def _check_timeouts(self) -> None:
-        self._sweep_call = None
         now = self.clock.seconds()
         for connection, due in self.deadlines.items():
             if due <= now:
@@ -262,7 +256,7 @@ class BasePort(Factory):
                 time_out = partial(self._time_out, connection, due)
                 self.scheduler.queue_cleanup(time_out, connection.flow)
         if self.deadlines:
-            self._schedule_timeout_check()
+            self._sweep_call.start(self.clock, _SWEEP_SECONDS, self._check_timeouts)
 
     def _time_out(self, connection: PortConnection, due: float) -> None:
         if self.deadlines.get(connection) != due:

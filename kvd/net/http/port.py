@@ -6,8 +6,9 @@ from collections.abc import Callable
 from typing import Final
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IAddress, IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IAddress, IReactorTime
 
+from kvd.base.timers import Timer
 from kvd.config import Config
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.http import common_responses
@@ -47,8 +48,8 @@ class HttpPort(BasePort):
         # the in-process and HTTP/2 requests in flight; a dict is used as an ordered set
         self.calls: dict[Call, None] = {}
         self._drained: Deferred[None] | None = None
-        self._drain_call: IDelayedCall | None = None
-        self._last_requests_call: IDelayedCall | None = None
+        self._drain_call = Timer()
+        self._last_requests_call = Timer()
 
     # -- Life cycle --------------------------------------------------------------------
 
@@ -85,13 +86,11 @@ class HttpPort(BasePort):
         self.is_draining = True
         drained: Deferred[None] = Deferred()
         self._drained = drained
-        self._drain_call = self.clock.callLater(
-            seconds, self._abort_remaining_connections
-        )
+        self._drain_call.start(self.clock, seconds, self._abort_remaining_connections)
         if self.is_open and seconds > LAST_REQUEST_SECONDS:
             self.awaits_last_requests = True
-            self._last_requests_call = self.clock.callLater(
-                LAST_REQUEST_SECONDS, self._close_idle_connections
+            self._last_requests_call.start(
+                self.clock, LAST_REQUEST_SECONDS, self._close_idle_connections
             )
         for connection in list(self.connections):
             connection.drain()
@@ -108,13 +107,11 @@ class HttpPort(BasePort):
                 connection.drain()
 
     def _close_idle_connections(self) -> None:
-        self._last_requests_call = None
         self.awaits_last_requests = False
         for connection in list(self.connections):
             connection.drain()
 
     def _abort_remaining_connections(self) -> None:
-        self._drain_call = None
         for connection in list(self.connections):
             connection.abort()
         for call in list(self.calls):
@@ -128,15 +125,9 @@ class HttpPort(BasePort):
     def _finish_drain_if_idle(self) -> None:
         if self._drained is None or self.connections or self.calls:
             return
-        if self._drain_call is not None:
-            self._drain_call.cancel()
-            self._drain_call = None
-        if self._last_requests_call is not None:
-            self._last_requests_call.cancel()
-            self._last_requests_call = None
-        if self._sweep_call is not None:
-            self._sweep_call.cancel()
-            self._sweep_call = None
+        self._drain_call.cancel()
+        self._last_requests_call.cancel()
+        self._sweep_call.cancel()
         self.admission.ledger.stop()
         self.admission.deadlines.stop()
         drained, self._drained = self._drained, None

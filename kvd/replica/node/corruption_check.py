@@ -7,10 +7,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.base.timers import Timer
 from kvd.raft.messages import RaftRole
 from kvd.replica.apply.checksums import CHECK_REQUEST, NAME, encode_checksum_report
 from kvd.replica.node.context import NodeContext
@@ -61,7 +61,7 @@ class CorruptionCheck:
         self._on_failure = on_failure
         self._requested_at = self._clock.seconds()
         self._request_index = 0
-        self._step_call: IDelayedCall | None = None
+        self._step_call = Timer()
         self._own_checksum = b""
         self._reports_seen = 0
         self._last_report_at = 0.0
@@ -93,9 +93,7 @@ class CorruptionCheck:
 
     def stop(self) -> None:
         """Cancel the computation of this member's state checksum, if one is running."""
-        if self._step_call is not None:
-            self._step_call.cancel()
-            self._step_call = None
+        self._step_call.cancel()
 
     # -- Computing this member's checksum ----------------------------------------------
 
@@ -117,10 +115,9 @@ class CorruptionCheck:
 
     def _schedule_checksum_step(self, checking: ChecksumSteps) -> None:
         step = partial(self._compute_checksum_step, checking)
-        self._step_call = self._clock.callLater(STEP_PAUSE_SECONDS, step)
+        self._step_call.restart(self._clock, STEP_PAUSE_SECONDS, step)
 
     def _compute_checksum_step(self, checking: ChecksumSteps) -> None:
-        self._step_call = None
         try:
             next(checking)
         except StopIteration as done:

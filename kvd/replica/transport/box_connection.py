@@ -9,12 +9,13 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.interfaces import IDelayedCall, IReactorTime, IUNIXTransport
+from twisted.internet.interfaces import IReactorTime, IUNIXTransport
 from twisted.internet.protocol import connectionDone
 from twisted.logger import Logger
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
+from kvd.base.timers import Timer
 from kvd.errors import PeerError
 from kvd.replica.transport.commands import DECLINED, AmpValues
 from kvd.replica.transport.http_queries import NOT_FOR_CLIENTS
@@ -88,8 +89,8 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
         self._box_keys = self._box_bytes = 0
         self._requests_in_read = 0
         self._after_dispatch: Callable[[], object] | None = None
-        self._tick_call: IDelayedCall | None = None
-        self._abort_call: IDelayedCall | None = None
+        self._tick_call = Timer()
+        self._abort_call = Timer()
         self._silent_ticks = 0
         self._close_waiters: list[Deferred[None]] = []
         self._lost = False
@@ -279,10 +280,10 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
                     f"nothing received for {silent_max * interval_seconds:g} seconds"
                 )
                 return
-            self._tick_call = self._clock.callLater(interval_seconds, on_interval)
+            self._tick_call.start(self._clock, interval_seconds, on_interval)
             self.tick()
 
-        self._tick_call = self._clock.callLater(interval_seconds, on_interval)
+        self._tick_call.start(self._clock, interval_seconds, on_interval)
 
     # -- Closing -----------------------------------------------------------------------
 
@@ -302,8 +303,8 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
         if self.closed:
             return closed
         self._close(why)
-        self._abort_call = self._clock.callLater(
-            self._settings.close_seconds, self.transport.abortConnection
+        self._abort_call.start(
+            self._clock, self._settings.close_seconds, self.transport.abortConnection
         )
         self.transport.loseConnection()
         return closed
@@ -311,8 +312,7 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
     def _close(self, why: str) -> None:
         self.closed = True
         self.close_reason = why
-        if self._tick_call is not None and self._tick_call.active():
-            self._tick_call.cancel()
+        self._tick_call.cancel()
         # Unregister the producer, because Twisted does not close a transport that has
         # one.
         self.transport.unregisterProducer()
@@ -323,8 +323,7 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
         if not self.closed:
             self.is_closed_by_peer = True
             self._close(f"connection lost: {reason.getErrorMessage()}")
-        if self._abort_call is not None and self._abort_call.active():
-            self._abort_call.cancel()
+        self._abort_call.cancel()
         self._lost = True
         self.connection_closed(self.close_reason)
         self.failAllOutgoing(PeerError(self.close_reason))

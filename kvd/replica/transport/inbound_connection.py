@@ -11,9 +11,10 @@ from typing import Any, Protocol
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.protocols import amp
 
+from kvd.base.timers import Timer
 from kvd.errors import PeerError
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.transport.commands import (
@@ -149,7 +150,7 @@ class InboundConnection(MessageConnection):
         super().__init__(clock=clock, settings=settings, identity=identity)
         self._listener = listener
         self._incoming_snapshot: IncomingSnapshot | None = None
-        self._hello_call: IDelayedCall | None = None
+        self._hello_call = Timer()
         self.member_id = 0
         self.directory_id = self.process_id = 0
         self.rejection_code: RejectionCode | None = None
@@ -167,10 +168,10 @@ class InboundConnection(MessageConnection):
     def connectionMade(self) -> None:
         self.set_tcp_options()
         self.transport.registerProducer(self, True)
-        self._hello_call = self._clock.callLater(
+        self._hello_call.start(
+            self._clock,
             self._settings.hello_seconds,
-            self.drop,
-            "timed out waiting for the peer handshake (Hello)",
+            lambda: self.drop("timed out waiting for the peer handshake (Hello)"),
         )
 
     def receive_boxes(self, data: bytes) -> None:
@@ -284,7 +285,7 @@ class InboundConnection(MessageConnection):
         problem = self._listener.check_hello(hello)
         if problem is not None:
             return self._reject_hello(problem)
-        self._cancel_hello_timeout()
+        self._hello_call.cancel()
         self.member_id = hello.member_id
         self.directory_id = hello.directory_id
         self.process_id = values["process"] or 0
@@ -336,10 +337,6 @@ class InboundConnection(MessageConnection):
             "folder": self._identity.directory_id if problem is None else None,
             **bootstrap_fields,
         }
-
-    def _cancel_hello_timeout(self) -> None:
-        if self._hello_call is not None and self._hello_call.active():
-            self._hello_call.cancel()
 
     # -- Member list requests ----------------------------------------------------------
 
@@ -434,5 +431,5 @@ class InboundConnection(MessageConnection):
         super().pauseProducing()
 
     def connection_closed(self, why: str) -> None:
-        self._cancel_hello_timeout()
+        self._hello_call.cancel()
         self._listener.on_connection_closed(self, why)

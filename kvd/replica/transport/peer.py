@@ -6,14 +6,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from kvd.base.class_logger import ClassLogger
+from kvd.base.timers import Timer
 from kvd.errors import PeerError
 from kvd.raft.messages import Message
 from kvd.replica.transport.commands import (
@@ -97,12 +99,12 @@ class Peer:
         self.connection: OutboundConnection | None = None
         self._connected_since: float | None = None
         self._attempt: Deferred[OutboundConnection] | None = None
-        self._retry_call: IDelayedCall | None = None
+        self._retry_call = Timer()
         self._failures = 0
         self._dialed_at = 0.0
         self._prompt_failures = 0  # Consecutive attempts that failed without delay.
         self._redialed_at = -inf  # When a lost connection was last redialed at once.
-        self._unanswered_call: IDelayedCall | None = None
+        self._unanswered_call = Timer()
         self._round_trip_seconds = 0.0
         self._logged_reason = ""
         self._running = False
@@ -157,9 +159,7 @@ class Peer:
         """
         Skip the remaining backoff and reconnect now, since the peer appears to be up.
         """
-        if self._retry_call is not None:
-            self._retry_call.cancel()
-            self._retry_call = None
+        if self._retry_call.is_pending:
             self._failures = 0
             self._dial()
 
@@ -168,10 +168,8 @@ class Peer:
         Stop reconnecting, flush the queue and close the connection. Fires once closed.
         """
         self._running = False
-        self._cancel_unanswered_call()
-        if self._retry_call is not None:
-            self._retry_call.cancel()
-            self._retry_call = None
+        self._unanswered_call.cancel()
+        self._retry_call.cancel()
         if self._attempt is not None:
             self._attempt.cancel()
         if self.connection is not None:
@@ -183,7 +181,7 @@ class Peer:
     # -- Dialing -----------------------------------------------------------------------
 
     def _dial(self) -> None:
-        self._retry_call = None
+        self._retry_call.cancel()
         self._dialed_at = self._clock.seconds()
         if not self.urls:
             self._on_dial_failed(Failure(PeerError("the member has no peer URLs")))
@@ -201,7 +199,7 @@ class Peer:
 
     def _on_connected(self, connection: OutboundConnection) -> None:
         self._attempt = None
-        self._cancel_unanswered_call()
+        self._unanswered_call.cancel()
         self._prompt_failures = 0
         self._logged_reason = ""
         self._connected_since = self._clock.seconds()
@@ -226,11 +224,6 @@ class Peer:
         self._round_trip_seconds = seconds
         self.counts.round_trip_seconds.observe(seconds)
 
-    def _cancel_unanswered_call(self) -> None:
-        call, self._unanswered_call = self._unanswered_call, None
-        if call is not None and call.active():
-            call.cancel()
-
     def _on_dial_failed(self, failure: Failure) -> None:
         self._attempt = None
         if not self._running:
@@ -250,7 +243,7 @@ class Peer:
             self._bootstrapped(failure.getErrorMessage())
         has_next_url = self.urls and self._failures % len(self.urls)
         seconds = 0 if has_next_url else self._backoff_seconds()
-        self._retry_call = self._clock.callLater(seconds, self._dial)
+        self._retry_call.restart(self._clock, seconds, self._dial)
         is_prompt = (
             self._clock.seconds() - self._dialed_at < self._settings.ping_seconds
         )
@@ -311,10 +304,10 @@ class Peer:
             # Find out at once whether the peer has crashed.
             self._redialed_at, seconds = now, REDIAL_SECONDS
             if lost is not None and lost.is_closed_by_peer:
-                self._unanswered_call = self._clock.callLater(
+                self._unanswered_call.restart(
+                    self._clock,
                     UNANSWERED_SECONDS
                     + HANDSHAKE_ROUND_TRIPS * self._round_trip_seconds,
-                    self._refused,
-                    self.member_id,
+                    partial(self._refused, self.member_id),
                 )
-        self._retry_call = self._clock.callLater(seconds, self._dial)
+        self._retry_call.restart(self._clock, seconds, self._dial)

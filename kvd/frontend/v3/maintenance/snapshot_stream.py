@@ -8,8 +8,8 @@ from typing import Final
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
 
+from kvd.base.timers import Timer
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.incremental_stream import IncrementalResponseStream, ResponseSteps
 from kvd.frontend.v3.long_responses import AutoReleasedMemory
@@ -47,7 +47,7 @@ class SnapshotStream(IncrementalResponseStream):
     _spool: Spool | None = attrs.field(default=None, init=False)
     _size: int = attrs.field(default=0, init=False)
     # The timer that aborts a slow snapshot, or None if none is in progress.
-    _time_limit: IDelayedCall | None = attrs.field(default=None, init=False)
+    _time_limit: Timer = attrs.field(factory=Timer, init=False)
 
     # The request is ignored, because SnapshotRequest has no fields.
     def prepare_responses(self, request: SnapshotRequest) -> Deferred[ResponseSteps]:  # noqa: ARG002
@@ -68,7 +68,7 @@ class SnapshotStream(IncrementalResponseStream):
 
     def _start(self) -> Generator[None, None, Spool]:
         context = self._context
-        self._time_limit = context.clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
+        self._time_limit.start(context.clock, SECONDS_MAX, lambda: self.end(_TOO_SLOW))
         spool = self._spool = context.quota.spooler.open(
             self._encode(self._database()), self._on_abort, self._address
         )
@@ -88,9 +88,7 @@ class SnapshotStream(IncrementalResponseStream):
     def stop(self) -> None:
         """Stop the export and cancel its timeout, because the call has ended."""
         super().stop()
-        limit, self._time_limit = self._time_limit, None
-        if limit is not None and limit.active():
-            limit.cancel()
+        self._time_limit.cancel()
         if self._spool is not None:
             self._spool.close()
 
