@@ -36,7 +36,7 @@ def test_every_kvctl_command_is_in_the_independence_contract():
     with_handlers = {
         f"kvd.cli.kvctl.{module}"
         for table in (ROOT / "kvd/cli/kvctl/commands").rglob("table.py")
-        for module in re.findall(r'"(commands\.\w+)[.:]', table.read_text())
+        for module in re.findall(r'"(commands\.\w+)[.:"]', table.read_text())
     }
     assert with_handlers == set(listed)
 

@@ -80,6 +80,7 @@ class _BaseCommand(click.Command):
     """What commands and groups have in common."""
 
     handler: CommandHandler | str = ""
+    module = ""  # of a handler that is given by its name alone
     has_trailing = False
 
     def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
@@ -111,7 +112,8 @@ class _BaseCommand(click.Command):
         """Return the command's handler, importing its module if necessary."""
         if not isinstance(self.handler, str):
             return self.handler
-        module, name = self.handler.split(":")
+        module, _, name = self.handler.rpartition(":")
+        module = module or self.module
         loaded: CommandHandler = getattr(import_module(f".{module}", __package__), name)
         return loaded
 
@@ -165,7 +167,11 @@ class CliCommand(_BaseCommand):
 
 
 class Group(_BaseCommand, click.Group):
-    """A group of commands. It shows its help if no command is named."""
+    """
+    A group of commands. It shows its help if no command is named.
+
+    :param module: where to find the handlers whose names don't include a module.
+    """
 
     def __init__(
         self,
@@ -173,7 +179,10 @@ class Group(_BaseCommand, click.Group):
         help: str,
         *commands: CliCommand,
         options: Sequence[click.Option] = (),
+        module: str = "",
     ) -> None:
+        for command in commands:
+            command.module = module
         super().__init__(
             name,
             commands,

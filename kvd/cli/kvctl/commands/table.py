@@ -29,7 +29,7 @@ _BACKUP: Final = Group(
     "Save, list and verify backups.",
     CliCommand(
         "save",
-        "commands.backup:save",
+        "save",
         "Save all data over the network, to a file or an archive.",
         argument("destination", PATH),
         _BACKUP_KEY,
@@ -39,14 +39,14 @@ _BACKUP: Final = Group(
     ),
     CliCommand(
         "list",
-        "commands.backup:list_timelines",
+        "list_timelines",
         "Show the times and revisions that an archive can restore.",
         argument("url"),
         _BACKUP_KEY,
     ),
     CliCommand(
         "verify",
-        "commands.backup:verify",
+        "verify",
         "Check that a backup restores. Compare an archive with the cluster.",
         argument("source", PATH),
         *SOURCE_OPTIONS,
@@ -55,21 +55,20 @@ _BACKUP: Final = Group(
     ),
     CliCommand(
         "take-over",
-        "commands.backup:take_over",
+        "take_over",
         "Make this cluster the owner of the archive at its backup-url.",
         epilog="Run this after a restore or --force-new-cluster, but never in a drill: "
         "the previous owner is no longer backed up. It needs the root role.",
     ),
+    module="commands.backup",
 )
 _MEMBER: Final = Group(
     "member",
     "List, add, remove and update members.",
-    CliCommand(
-        "list", "commands.member:list_members", "List all members and the leader."
-    ),
+    CliCommand("list", "list_members", "List all members and the leader."),
     CliCommand(
         "add",
-        "commands.member:add_member",
+        "add_member",
         "Add a member, before starting it.",
         argument("name"),
         argument("peer_url"),
@@ -77,17 +76,18 @@ _MEMBER: Final = Group(
     ),
     CliCommand(
         "remove",
-        "commands.member:remove_member",
+        "remove_member",
         "Remove a member, given by ID or name, which then shuts down.",
         argument("member"),
     ),
     CliCommand(
         "update",
-        "commands.member:update_member",
+        "update_member",
         "Set the comma-separated peer URLs of a member.",
         argument("member"),
         argument("peer_urls"),
     ),
+    module="commands.member",
 )
 _MOVE: Final = CliCommand(
     "move",
@@ -177,18 +177,17 @@ COMMANDS: Final = (
         "completion",
         "Print a completion script for a shell.",
         *(
-            CliCommand(
-                shell, "completion:print_script", f"Print the script for {shell}."
-            )
+            CliCommand(shell, "print_script", f"Print the script for {shell}.")
             for shell in ("bash", "zsh", "fish")
         ),
         CliCommand(
             "candidates",
-            "completion:print_candidates",
+            "print_candidates",
             "Complete the last word, for the scripts.",
             click.Argument(["words"], nargs=-1, required=True),
             hidden=True,
         ),
+        module="completion",
     ),
     CliCommand(
         "help",

@@ -140,72 +140,31 @@ COMMANDS: Final = (
     Group(
         "user",
         "Manage v2 users.",
-        CliCommand(
-            "add",
-            "commands.v2.accounts:add_user",
-            "Create or update USER[:PASSWORD].",
-            _USER,
-        ),
-        CliCommand(
-            "get", "commands.v2.accounts:show_user", "Show a user's roles.", _USER
-        ),
-        CliCommand("list", "commands.v2.accounts:list_accounts", "List all users."),
-        CliCommand(
-            "remove", "commands.v2.accounts:remove_account", "Remove a user.", _USER
-        ),
-        CliCommand(
-            "grant", "commands.v2.accounts:change_roles", "Grant roles.", _USER, _ROLES
-        ),
-        CliCommand(
-            "revoke",
-            "commands.v2.accounts:change_roles",
-            "Revoke roles.",
-            _USER,
-            _ROLES,
-        ),
-        CliCommand(
-            "passwd",
-            "commands.v2.accounts:change_password",
-            "Change a password.",
-            _USER,
-        ),
+        CliCommand("add", "add_user", "Create or update USER[:PASSWORD].", _USER),
+        CliCommand("get", "show_user", "Show a user's roles.", _USER),
+        CliCommand("list", "list_accounts", "List all users."),
+        CliCommand("remove", "remove_account", "Remove a user.", _USER),
+        CliCommand("grant", "change_roles", "Grant roles.", _USER, _ROLES),
+        CliCommand("revoke", "change_roles", "Revoke roles.", _USER, _ROLES),
+        CliCommand("passwd", "change_password", "Change a password.", _USER),
+        module="commands.v2.accounts",
     ),
     Group(
         "role",
         "Manage v2 roles and their permissions.",
-        CliCommand("add", "commands.v2.accounts:add_role", "Create a role.", _ROLE),
-        CliCommand(
-            "get", "commands.v2.accounts:show_role", "Show a role's permissions.", _ROLE
-        ),
-        CliCommand("list", "commands.v2.accounts:list_accounts", "List all roles."),
-        CliCommand(
-            "remove", "commands.v2.accounts:remove_account", "Remove a role.", _ROLE
-        ),
-        CliCommand(
-            "grant",
-            "commands.v2.accounts:change_permissions",
-            "Grant access.",
-            *_PERMISSION,
-        ),
-        CliCommand(
-            "revoke",
-            "commands.v2.accounts:change_permissions",
-            "Revoke access.",
-            *_PERMISSION,
-        ),
+        CliCommand("add", "add_role", "Create a role.", _ROLE),
+        CliCommand("get", "show_role", "Show a role's permissions.", _ROLE),
+        CliCommand("list", "list_accounts", "List all roles."),
+        CliCommand("remove", "remove_account", "Remove a role.", _ROLE),
+        CliCommand("grant", "change_permissions", "Grant access.", *_PERMISSION),
+        CliCommand("revoke", "change_permissions", "Revoke access.", *_PERMISSION),
+        module="commands.v2.accounts",
     ),
     Group(
         "auth",
         "Enable or disable v2 authentication.",
-        CliCommand(
-            "enable",
-            "commands.v2.accounts:toggle_auth",
-            "Enable it, once user root exists.",
-        ),
-        CliCommand(
-            "disable",
-            "commands.v2.accounts:toggle_auth",
-            "Give all clients full access.",
-        ),
+        CliCommand("enable", "toggle_auth", "Enable it, once user root exists."),
+        CliCommand("disable", "toggle_auth", "Give all clients full access."),
+        module="commands.v2.accounts",
     ),
 )

@@ -109,98 +109,65 @@ COMMANDS: Final = (
     Group(
         "alarm",
         "Manage alarms, such as NOSPACE.",
-        CliCommand(
-            "list", "commands.v3.maintenance:list_alarms", "List the active alarms."
-        ),
-        CliCommand(
-            "disarm",
-            "commands.v3.maintenance:disarm",
-            "Clear all alarms, and list them.",
-        ),
+        CliCommand("list", "list_alarms", "List the active alarms."),
+        CliCommand("disarm", "disarm", "Clear all alarms, and list them."),
+        module="commands.v3.maintenance",
     ),
     Group(
         "lease",
         "Manage leases.",
         CliCommand(
             "grant",
-            "commands.v3.leases:grant",
+            "grant",
             "Create a lease with a TTL, such as 90 or 5m.",
             argument("ttl", whole_seconds),
         ),
-        CliCommand(
-            "revoke",
-            "commands.v3.leases:revoke",
-            "Delete a lease and its keys.",
-            _LEASE,
-        ),
-        CliCommand("list", "commands.v3.leases:list_leases", "List all leases."),
+        CliCommand("revoke", "revoke", "Delete a lease and its keys.", _LEASE),
+        CliCommand("list", "list_leases", "List all leases."),
         CliCommand(
             "timetolive",
-            "commands.v3.leases:show_ttl",
+            "show_ttl",
             "Show the remaining TTL of a lease.",
             _LEASE,
             flag("--keys", "Also list the attached keys."),
         ),
         CliCommand(
             "keep-alive",
-            "commands.v3.leases:keep_alive",
+            "keep_alive",
             "Keep renewing a lease until interrupted.",
             _LEASE,
             flag("--once", "Renew the lease once and exit."),
         ),
+        module="commands.v3.leases",
     ),
     Group(
         "user",
         "Manage v3 users.",
         CliCommand(
             "add",
-            "commands.v3.accounts:add_user",
+            "add_user",
             "Create USER[:PASSWORD], prompting for a missing password.",
             _USER,
             flag("--no-password", "Allow logins only with a client certificate."),
         ),
-        CliCommand(
-            "delete", "commands.v3.accounts:delete_user", "Delete a user.", _USER
-        ),
-        CliCommand(
-            "get", "commands.v3.accounts:show_user", "Show a user's roles.", _USER
-        ),
-        CliCommand("list", "commands.v3.accounts:list_accounts", "List all users."),
-        CliCommand(
-            "passwd",
-            "commands.v3.accounts:change_password",
-            "Change a password.",
-            _USER,
-        ),
-        CliCommand(
-            "grant-role",
-            "commands.v3.accounts:grant_role",
-            "Grant a role.",
-            _USER,
-            _ROLE,
-        ),
-        CliCommand(
-            "revoke-role",
-            "commands.v3.accounts:revoke_role",
-            "Revoke a role.",
-            _USER,
-            _ROLE,
-        ),
+        CliCommand("delete", "delete_user", "Delete a user.", _USER),
+        CliCommand("get", "show_user", "Show a user's roles.", _USER),
+        CliCommand("list", "list_accounts", "List all users."),
+        CliCommand("passwd", "change_password", "Change a password.", _USER),
+        CliCommand("grant-role", "grant_role", "Grant a role.", _USER, _ROLE),
+        CliCommand("revoke-role", "revoke_role", "Revoke a role.", _USER, _ROLE),
+        module="commands.v3.accounts",
     ),
     Group(
         "role",
         "Manage v3 roles and their permissions.",
-        CliCommand("add", "commands.v3.accounts:add_role", "Create a role.", _ROLE),
-        CliCommand(
-            "delete", "commands.v3.accounts:delete_role", "Delete a role.", _ROLE
-        ),
-        CliCommand(
-            "get", "commands.v3.accounts:show_role", "Show a role's permissions.", _ROLE
-        ),
-        CliCommand("list", "commands.v3.accounts:list_accounts", "List all roles."),
+        CliCommand("add", "add_role", "Create a role.", _ROLE),
+        CliCommand("delete", "delete_role", "Delete a role.", _ROLE),
+        CliCommand("get", "show_role", "Show a role's permissions.", _ROLE),
+        CliCommand("list", "list_accounts", "List all roles."),
         CliCommand(
             "grant-permission",
-            "commands.v3.accounts:grant_permission",
+            "grant_permission",
             "Let a role access a key or a range of keys.",
             _ROLE,
             argument("access", _ACCESS),
@@ -208,23 +175,19 @@ COMMANDS: Final = (
         ),
         CliCommand(
             "revoke-permission",
-            "commands.v3.accounts:revoke_permission",
+            "revoke_permission",
             "Revoke a role's access to a key or a range of keys.",
             _ROLE,
             *_RANGE,
         ),
+        module="commands.v3.accounts",
     ),
     Group(
         "auth",
         "Enable or disable v3 authentication.",
-        CliCommand(
-            "enable", "commands.v3.accounts:enable", "Enable it, once user root exists."
-        ),
-        CliCommand(
-            "disable", "commands.v3.accounts:disable", "Give all clients full access."
-        ),
-        CliCommand(
-            "status", "commands.v3.accounts:show_status", "Show whether it is enabled."
-        ),
+        CliCommand("enable", "enable", "Enable it, once user root exists."),
+        CliCommand("disable", "disable", "Give all clients full access."),
+        CliCommand("status", "show_status", "Show whether it is enabled."),
+        module="commands.v3.accounts",
     ),
 )
