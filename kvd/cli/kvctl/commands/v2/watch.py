@@ -8,7 +8,6 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
-from kvd.base.process_tree import with_inherited_locale
 from kvd.cli.kvctl.apis.v2_keys import (
     KeysResponse,
     key_request_path,
@@ -16,14 +15,14 @@ from kvd.cli.kvctl.apis.v2_keys import (
     print_response,
 )
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.connection.transport import ClientRequest, error_text
+from kvd.cli.kvctl.connection.transport import ClientRequest
 from kvd.cli.kvctl.errors import (
     SERVER_ERROR,
     ClusterError,
-    CommandError,
     KeysApiError,
     command_error,
 )
+from kvd.cli.kvctl.watch_hook import run_for_change
 
 RUNNING_MAX: Final = 1000
 """Maximum number of commands that ``exec-watch`` runs concurrently."""
@@ -121,16 +120,4 @@ def _spawn_command(
         "ETCD_WATCH_KEY": response.node.key,
         "ETCD_WATCH_VALUE": response.node.value,
     }
-    try:
-        return subprocess.Popen(  # noqa: S603 -- the user's own command
-            command,
-            stdin=subprocess.DEVNULL,
-            env=with_inherited_locale({**context.environ, **about}),
-            close_fds=False,
-        )
-    except OSError as error:
-        raise CommandError(f"cannot run {command[0]}: {error_text(error)}") from None
-    except ValueError:
-        raise CommandError(
-            "cannot run the command: the key or value contains a NUL byte"
-        ) from None
+    return run_for_change(subprocess.Popen, context, command, about)

@@ -11,7 +11,6 @@ from itertools import islice
 from typing import Final
 
 from kvd.base.gocompat.strings import quote
-from kvd.base.process_tree import with_inherited_locale
 from kvd.cli.kvctl.apis.gateway import (
     Message,
     as_bytes,
@@ -24,13 +23,13 @@ from kvd.cli.kvctl.commands.v3.keys import (
     print_response,
     usage_error,
 )
-from kvd.cli.kvctl.connection.transport import error_text
 from kvd.cli.kvctl.errors import (
     CommandError,
     EndpointFailed,
     ErrorResponse,
     plain_message,
 )
+from kvd.cli.kvctl.watch_hook import run_for_change
 
 INTERRUPTED: Final = 5
 
@@ -100,17 +99,7 @@ def _run_for_events(context: Context, response: Message) -> None:
             "ETCD_WATCH_KEY": quote(b64decode(event["kv"]["key"])),
             "ETCD_WATCH_VALUE": quote(b64decode(event["kv"].get("value", ""))),
         }
-        try:
-            status = subprocess.call(  # noqa: S603 -- the user's own command
-                command,
-                stdin=subprocess.DEVNULL,
-                env=with_inherited_locale({**context.environ, **about}),
-                close_fds=False,
-            )
-        except OSError as error:
-            problem = f"cannot run {command[0]}: {error_text(error)}"
-            raise CommandError(problem) from None
-        if status:
+        if status := run_for_change(subprocess.call, context, command, about):
             raise CommandError(f"{command[0]} exited with status {status}")
 
 

@@ -1,0 +1,37 @@
+"""Runs the command that the user has given to a watch."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable, Mapping, Sequence
+from typing import TypeVar
+
+from kvd.base.process_tree import with_inherited_locale
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.connection.transport import error_text
+from kvd.cli.kvctl.errors import CommandError
+
+Out = TypeVar("Out")
+
+
+def run_for_change(
+    run: Callable[..., Out],
+    context: Context,
+    command: Sequence[str],
+    change: Mapping[str, str],
+) -> Out:
+    """
+    Run the user's command with a change in its environment variables.
+
+    :param run: ``subprocess.Popen``, or ``subprocess.call`` to wait for the command.
+    :raises CommandError: if the command cannot be started.
+    """
+    environ = with_inherited_locale({**context.environ, **change})
+    try:
+        return run(command, stdin=subprocess.DEVNULL, env=environ, close_fds=False)
+    except OSError as error:
+        raise CommandError(f"cannot run {command[0]}: {error_text(error)}") from None
+    except ValueError:
+        raise CommandError(
+            "cannot run the command: the key or value contains a NUL byte"
+        ) from None
