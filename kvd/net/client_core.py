@@ -229,6 +229,21 @@ def error_kind(message: str, code: int = 0) -> ErrorKind | None:
     return ErrorKind.INVALID_TOKEN if code == _UNAUTHENTICATED else None
 
 
+def needs_login(kind: ErrorKind | None, token: str, *, is_watch: bool = False) -> bool:
+    """
+    Return whether a client with a password should log in and repeat a rejected request.
+
+    Without a token, any denial may mean that authentication is now enabled.
+
+    :param token: the token that the request carried, if any.
+    :param is_watch: the request opened a watch. etcd before 3.4.20 and 3.5.5 then
+        reports an expired token as "permission denied".
+    """
+    if kind is ErrorKind.PERMISSION_DENIED:
+        return is_watch or not token
+    return kind is ErrorKind.INVALID_TOKEN
+
+
 def parse_error(body: bytes) -> tuple[str, int]:
     """
     Return the message and gRPC status of an error response from the JSON gateway.

@@ -91,12 +91,3 @@ def parse_error_response(response: RawResponse) -> RequestRejected:
 def is_token_error(problem: RequestRejected) -> bool:
     """Return True if the request was rejected because of its auth token."""
     return error_kind(problem.message, problem.code) is ErrorKind.INVALID_TOKEN
-
-
-def is_token_error_on_stream_start(problem: RequestRejected) -> bool:
-    """
-    Return True if a new auth token may fix a stream that was rejected at its start.
-
-    etcd before 3.4.20 and 3.5.5 reports an expired token as "permission denied".
-    """
-    return isinstance(problem, PermissionDenied) or is_token_error(problem)

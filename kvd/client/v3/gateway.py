@@ -19,13 +19,11 @@ from kvd.client.failover import Failover
 from kvd.client.http_transport import JSON, ClientRequest, RawResponse
 from kvd.client.ownership import Waiters
 from kvd.client.v3.errors import (
-    PermissionDenied,
     is_token_error,
-    is_token_error_on_stream_start,
     parse_error_response,
 )
 from kvd.client.v3.streams import ResponseStream, StreamHealthMonitor
-from kvd.net.client_core import ErrorKind, encode_message, error_kind
+from kvd.net.client_core import ErrorKind, encode_message, error_kind, needs_login
 
 T = TypeVar("T")
 Message: TypeAlias = Mapping[str, Any]
@@ -187,15 +185,12 @@ class GatewayClient:
             raise parse_error_response(http_response)
 
         request = _build_request(method, message, long_poll=True, idempotent=True)
-        await self._send_with_token(
-            request, open_stream, is_token_error_on_stream_start
-        )
+        await self._send_with_token(request, open_stream)
 
     async def _send_with_token(
         self,
         request: ClientRequest,
         send: Callable[[ClientRequest], Awaitable[T]],
-        may_renew: Callable[[RequestRejected], bool] = is_token_error,
     ) -> T:
         """
         Send a request with the auth token, and retry once if the token is rejected.
@@ -206,9 +201,8 @@ class GatewayClient:
         try:
             return await send(attrs.evolve(request, authorization=token))
         except RequestRejected as problem:
-            # Without a token, any denial may mean that authentication is now enabled.
-            is_denied = not token and isinstance(problem, PermissionDenied)
-            if not (is_denied or may_renew(problem)):
+            kind = error_kind(problem.message, problem.code)
+            if not needs_login(kind, token, is_watch=request.long_poll):
                 raise
         token = await self._tokens.get(request.response_seconds, rejected=token)
         return await send(attrs.evolve(request, authorization=token))

@@ -24,7 +24,7 @@ from kvd.cli.kvctl.errors import (
     InvalidResponse,
     command_error,
 )
-from kvd.net.client_core import ErrorKind, encode_message, parse_error
+from kvd.net.client_core import ErrorKind, encode_message, needs_login, parse_error
 
 BAD_FEATURE: Final = 4
 """The exit status of etcdctl 3 for an unsupported output format."""
@@ -131,11 +131,7 @@ class BlockingGatewayClient:
         except ErrorResponse as rejection:
             # If the auth token was rejected, log in again and retry. Members forget
             # their tokens on restart, and a rejected call was not executed.
-            # Without a token, any denial may mean that authentication is now enabled.
-            is_denied = not self.token and rejection.kind is ErrorKind.PERMISSION_DENIED
-            if not (
-                self.auth and (is_denied or rejection.kind is ErrorKind.INVALID_TOKEN)
-            ):
+            if not (self.auth and needs_login(rejection.kind, self.token)):
                 raise
         self.authenticate()
         return send()
