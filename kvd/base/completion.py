@@ -1,10 +1,14 @@
-"""Observes the completion of a Deferred that other code owns."""
+"""Waits for the completion of Deferreds."""
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Coroutine, Iterable
+from typing import Any, TypeVar, cast
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, FirstError, ensureDeferred, gatherResults
+from twisted.python.failure import Failure
+
+T = TypeVar("T")
 
 
 # The Deferred's result is never used, so it may have any type.
@@ -22,3 +26,13 @@ def completion_of(deferred: Deferred[Any]) -> Deferred[None]:
 
     deferred.addBoth(notify_and_pass_through)
     return done
+
+
+def gather(work: Iterable[Deferred[T] | Coroutine[Any, Any, T]]) -> Deferred[list[T]]:
+    """Run work concurrently, and fire with all results or with the first failure."""
+
+    def unwrap(failure: Failure) -> Failure:
+        return cast(FirstError, failure.value).subFailure
+
+    pending = [ensureDeferred(item) for item in work]
+    return gatherResults(pending, consumeErrors=True).addErrback(unwrap)

@@ -18,12 +18,13 @@ from functools import partial
 from typing import Final
 
 import attrs
-from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from kvd.base.class_logger import ClassLogger
+from kvd.base.completion import gather
 from kvd.errors import PeerError
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
 
@@ -161,9 +162,7 @@ class BootstrapAgreement:
             for member_id in self._others
         ]
         try:
-            await gatherResults(queries, consumeErrors=True)
-        except FirstError as first:
-            first.subFailure.raiseException()
+            await gather(queries)
         finally:
             for query in queries:
                 query.cancel()

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 import attrs
-from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
 
+from kvd.base.completion import gather
 from kvd.base.gocompat.urls import UrlAddress, parse_address
 from kvd.bootstrap.identity import CLUSTER_VERSION
 from kvd.bootstrap.option_checks import bootstrap_problems
@@ -82,7 +82,7 @@ class ClusterJoiner:
             if name != self._config.name
             for url in urls
         ]
-        responses = await self._query_peers(urls)
+        responses = await gather(map(self._query_peer, urls))
         lists = [item for item in responses if isinstance(item, ClusterInfo)]
         unreachable = [str(item) for item in responses if isinstance(item, PeerError)]
         rejections: list[str] = []
@@ -98,14 +98,6 @@ class ClusterJoiner:
         return self._handle_no_response(
             "; ".join(unreachable) or "initial-cluster lists no other member"
         )
-
-    async def _query_peers(self, urls: Sequence[str]) -> list[ClusterInfo | PeerError]:
-        try:
-            queries = [Deferred.fromCoroutine(self._query_peer(url)) for url in urls]
-            return await gatherResults(queries, consumeErrors=True)
-        # A failed query returns its error, so only cancellation or a bug gets here.
-        except FirstError as first:
-            first.subFailure.raiseException()
 
     async def _query_peer(self, url: str) -> ClusterInfo | PeerError:
         """

@@ -20,9 +20,9 @@ from urllib.parse import urlsplit
 import attrs
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
 
+from kvd.base.completion import gather
 from kvd.base.disk import Disk
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.base.process.key_files import read_key_file
@@ -293,16 +293,9 @@ class PeerSurveyor:
         """
         Query peer URLs in parallel, and map each to a status report or error message.
         """
-        queries = {
-            url: Deferred.fromCoroutine(self._query_url(url))
-            for url in dict.fromkeys(urls)
-        }
-        try:
-            results = await gatherResults(queries.values(), consumeErrors=True)
-        # A failed query returns its error, so only cancellation or a bug gets here.
-        except FirstError as first:
-            first.subFailure.raiseException()
-        return dict(zip(queries, results, strict=True))
+        distinct = dict.fromkeys(urls)
+        results = await gather(map(self._query_url, distinct))
+        return dict(zip(distinct, results, strict=True))
 
     async def _query_url(self, url: str) -> StatusReport | str:
         if self._requires_tls and not url.startswith("https:"):

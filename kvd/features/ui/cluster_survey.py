@@ -19,10 +19,11 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredLock, fail, gatherResults, succeed
+from twisted.internet.defer import Deferred, DeferredLock, fail, succeed
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.python.failure import Failure
 
+from kvd.base.completion import gather
 from kvd.errors import PeerError
 from kvd.features.ui.member_report import (
     BAD_JSON,
@@ -111,12 +112,8 @@ class ClusterSurvey:
                 own_id = self._member.node.member_id
                 members = [item.member_id for item in self._member.cluster.members()]
                 others = [item for item in members if item != own_id]
-                responses = await gatherResults(
-                    [
-                        Deferred.fromCoroutine(self._query_member(member_id, window))
-                        for member_id in others
-                    ],
-                    consumeErrors=True,
+                responses = await gather(
+                    self._query_member(member_id, window) for member_id in others
                 )
                 samples = self._rings.read(window) if window.count else None
                 own = MemberStatusResponse(self._own(), samples)

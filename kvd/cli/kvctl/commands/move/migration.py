@@ -10,10 +10,11 @@ from collections.abc import Sequence
 from typing import Final
 
 import attrs
-from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
+from kvd.base.completion import gather
 from kvd.base.timers import Timers
 from kvd.cli.kvctl.commands.move.backlog import Store
 from kvd.cli.kvctl.commands.move.clients import Reporter
@@ -126,8 +127,6 @@ class Migration:
             if self.is_equal:
                 for migrator in self.migrators:
                     await migrator.target.write_migration_marker("")
-        except FirstError as first:
-            first.subFailure.raiseException()
         finally:
             timers.stop()
         self.read_only_seconds = self._clock.seconds() - (self._switched_seconds or 0)
@@ -146,8 +145,7 @@ class Migration:
             # Migrate the hidden v2 keys again, because they are deleted from the target
             # whenever the migration recreates their parent directory.
             for migrators in (moving, hidden):
-                runs = [Deferred.fromCoroutine(it.run()) for it in migrators]
-                await gatherResults(runs, consumeErrors=True)
+                await gather(it.run() for it in migrators)
             since = max(
                 self._switched_seconds or 0, *(e.compared_seconds for e in watched)
             )
