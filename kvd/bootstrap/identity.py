@@ -18,6 +18,7 @@ from kvd.raft.messages import (
 )
 from kvd.replica.apply.request import NO_REQUEST, add_request_id_to_change
 from kvd.replica.storage.data_dir import Identity
+from kvd.replica.storage.persistence import Storage
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import (
     MemberRecord,
@@ -38,8 +39,8 @@ class InitialLog:
     """
 
     hard_state: HardState
-    snapshot: SnapshotMeta | None
-    entries: Sequence[Entry]
+    snapshot: SnapshotMeta | None = None
+    entries: Sequence[Entry] = ()
     remotes: tuple[MemberRecord, ...] = ()
 
 
@@ -97,6 +98,15 @@ def bootstrap_log(
     ]
     entries = membership_change_entries(changes, term=1)
     return HardState(term=1, commit=len(entries)), entries
+
+
+async def save_bootstrap_log(
+    storage: Storage, members: Sequence[MemberRecord]
+) -> InitialLog:
+    """Write the first entries of a new cluster to the WAL."""
+    hard_state, entries = bootstrap_log(members)
+    await storage.save(hard_state, entries, None)
+    return InitialLog(hard_state=hard_state, entries=entries)
 
 
 def membership_change_entries(

@@ -29,9 +29,9 @@ from kvd.bootstrap.force import (
 )
 from kvd.bootstrap.identity import (
     InitialLog,
-    bootstrap_log,
     initial_member_identity,
     initial_member_records,
+    save_bootstrap_log,
 )
 from kvd.bootstrap.join import ClusterJoiner
 from kvd.bootstrap.option_checks import bootstrap_problems
@@ -249,10 +249,7 @@ class Bootstrap:
             count=len(joined.members),
         )
         return joined.identity, InitialLog(
-            hard_state=opened.recovered.hard_state,
-            snapshot=None,
-            entries=(),
-            remotes=joined.members,
+            hard_state=opened.recovered.hard_state, remotes=joined.members
         )
 
     async def _discover(self, opened: OpenedStorage) -> Config:
@@ -311,20 +308,15 @@ class Bootstrap:
         )
         if existing is None:
             await opened.persistence.initialize(identity)
-        hard_state, entries = bootstrap_log(
-            [
-                attrs.evolve(record, feature_level=agreed.feature_level)
-                for record in members
-            ]
-        )
-        await opened.persistence.save(hard_state, entries, None)
+        records = [
+            attrs.evolve(it, feature_level=agreed.feature_level) for it in members
+        ]
+        log = await save_bootstrap_log(opened.persistence, records)
         self._log.info(
             "bootstrapping a new cluster; initial members: {names}",
             names=", ".join(name for name, _ in self._config.initial_cluster),
         )
-        return identity, InitialLog(
-            hard_state=hard_state, snapshot=None, entries=entries
-        )
+        return identity, log
 
     def _check_options(self) -> None:
         """Raise :class:`ConfigError` if the bootstrap options are invalid."""

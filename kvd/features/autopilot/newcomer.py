@@ -8,7 +8,7 @@ from typing import Final
 import attrs
 
 from kvd.base.class_logger import ClassLogger
-from kvd.bootstrap.identity import InitialLog, bootstrap_log
+from kvd.bootstrap.identity import InitialLog, save_bootstrap_log
 from kvd.config import Config
 from kvd.features.autopilot.archives import StartupArchives
 from kvd.features.autopilot.survey import StatusReport, SurveyResult
@@ -351,31 +351,20 @@ class NewMemberStartup:
         # A stored term means that this member has already run with an empty Raft log
         # and may have voted, so it must not write the bootstrap entries.
         if agreed.directory_ids and knows_all and not self._hard_state.term:
-            hard_state, entries = bootstrap_log(
-                [
-                    MemberRecord(
-                        member_id,
-                        "",
-                        urls[member_id],
-                        (),
-                        feature_level=agreed.feature_level,
-                        cluster_size=len(agreed.directory_ids),
-                    )
-                    for member_id in agreed.directory_ids
-                ]
-            )
-            await self._storage.save(hard_state, entries, None)
+            level, size = agreed.feature_level, len(agreed.directory_ids)
+            records = [
+                MemberRecord(
+                    id_, "", urls[id_], (), feature_level=level, cluster_size=size
+                )
+                for id_ in agreed.directory_ids
+            ]
+            log = await save_bootstrap_log(self._storage, records)
             self._log.info("autopilot: bootstrapping a new cluster")
-            return identity, InitialLog(
-                hard_state=hard_state, snapshot=None, entries=entries
-            )
+            return identity, log
         for report in survey.reports:
             if report.is_leader and report.cluster_id == identity.cluster_id:
                 self._log.info("autopilot: joining the cluster")
                 return identity, InitialLog(
-                    hard_state=self._hard_state,
-                    snapshot=None,
-                    entries=(),
-                    remotes=report.members,
+                    hard_state=self._hard_state, remotes=report.members
                 )
         return describe_missing_leader(survey)
