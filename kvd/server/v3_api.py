@@ -112,13 +112,13 @@ class V3Api:
         return Leases(self.context, self.authorization.check)
 
     def _cluster_service(self) -> ClusterService:
+        context = self.context
         membership = Membership(
-            node=self.context.node,
-            wall_time_ns=self.context.wall_time_ns,
-            join_as_voter=self.context.config.join_as_voter,
-            has_peer_port=bool(self.context.config.listen_peer_urls),
+            node=context.node,
+            wall_time_ns=context.wall_time_ns,
+            config=context.config,
         )
-        return ClusterService(self.context, self.cluster, membership)
+        return ClusterService(context, self.cluster, membership)
 
     def _export_database(self) -> BoltFile:
         """Start exporting the current state as a bbolt database for etcd's tools."""

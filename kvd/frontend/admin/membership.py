@@ -8,6 +8,7 @@ from typing import Final, TypeAlias, cast
 import attrs
 from twisted.internet.defer import Deferred, fail, succeed
 
+from kvd.config import Config
 from kvd.errors import ReconfigurationRejected, invariant
 from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.replica.node.interfaces import AppliedResult, ApplyObserver
@@ -38,15 +39,12 @@ class Membership:
     Each method's Deferred fires once this member has applied the change. It fails if
     the leader rejects the reconfiguration, or with ``Unavailable``.
 
-    :param join_as_voter: if false, a new member joins as a learner first.
-    :param has_peer_port: if false, no member can be added.
     :param observer: see :meth:`with_observer`.
     """
 
     _node: Node
     _wall_time_ns: Callable[[], int]
-    _join_as_voter: bool
-    _has_peer_port: bool = True
+    _config: Config
     _observer: ApplyObserver | None = None
 
     def with_observer(self, observer: ApplyObserver | None) -> Membership:
@@ -69,11 +67,11 @@ class Membership:
             Requires feature level ``STAYING_LEARNERS``.
         :param learners_max: the limit on such learners; see :func:`encode_record`.
         """
-        if not self._has_peer_port:
+        if not self._config.listen_peer_urls:
             return fail(ReconfigurationRejected(NO_PEER_PORT))
         seconds = self._wall_time_ns() // _SECOND_NS
         member_id = derive_member_id(peer_urls, str(seconds))
-        votes = self._join_as_voter and not stays_learner
+        votes = self._config.join_as_voter and not stays_learner
         kind = ConfigChangeKind.ADD_VOTER if votes else ConfigChangeKind.ADD_LEARNER
         record = MemberRecord(member_id, "", peer_urls, (), stays_learner=stays_learner)
         return self._propose_change(kind, record, learners_max)

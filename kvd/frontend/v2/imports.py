@@ -39,10 +39,7 @@ class ImportApi:
         self._authorization = authorization
         self._scheduler = scheduler
         self._cluster_id = f"{member.node.cluster_id:x}"
-        self._paths = PathLimits(
-            depth_max=member.config.path_depth_max,
-            bytes_max=member.config.path_bytes_max,
-        )
+        self._paths = PathLimits(member.config)
 
     def handle(self, request: Request) -> AnyResponse | Deferred[AnyResponse]:
         """Handle a PUT request for a path below :data:`PREFIX`."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvd.base.value_class import ValueClass
+from kvd.config import Config
 from kvd.errors import ErrorCode, RequestError
 from kvd.net.http.exchange import Request
 from kvd.net.http.query import form_fields, parse_query_into
@@ -203,9 +204,9 @@ class PathLimits:
     :param bytes_max: maximum size of a path, including its slashes.
     """
 
-    def __init__(self, *, depth_max: int, bytes_max: int) -> None:
-        self._depth_max = depth_max
-        self._bytes_max = bytes_max
+    def __init__(self, config: Config) -> None:
+        self._depth_max = depth_max = config.path_depth_max
+        self._bytes_max = bytes_max = config.path_bytes_max
         # A key path of up to this many characters cannot exceed the depth or size
         # limit, so it needs no check.
         self.safe_length = min(depth_max, bytes_max // _CHARACTER_BYTES_MAX)

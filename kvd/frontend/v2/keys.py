@@ -88,7 +88,6 @@ class Keys:
         scheduler: Scheduler,
         is_leaderless: Callable[[], bool],
     ) -> None:
-        config = member.config
         self._is_leaderless = is_leaderless
         self._node = member.node
         self._counts = counts
@@ -100,9 +99,7 @@ class Keys:
         self._auth = member.auth
         self._authorization = authorization
         self._watches = watches
-        self._paths = PathLimits(
-            depth_max=config.path_depth_max, bytes_max=config.path_bytes_max
-        )
+        self._paths = PathLimits(member.config)
         self._wall_time_ns = member.wall_time_ns
         self._scheduler = scheduler
         self._slow_requests = member.admission.slow_requests

@@ -59,10 +59,7 @@ class MembersApi:
         self._member = member
         self._authorization = authorization
         self._membership = Membership(
-            node=member.node,
-            wall_time_ns=member.wall_time_ns,
-            join_as_voter=member.config.join_as_voter,
-            has_peer_port=bool(member.config.listen_peer_urls),
+            node=member.node, wall_time_ns=member.wall_time_ns, config=member.config
         )
 
     @app.route("/", methods=["GET"])

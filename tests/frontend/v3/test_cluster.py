@@ -32,7 +32,7 @@ def harness(request):
     harness = ServiceHarness(**getattr(request, "param", {}))
     member = harness.member
     membership = Membership(
-        node=member, wall_time_ns=lambda: NOW_NS, join_as_voter=False
+        node=member, wall_time_ns=lambda: NOW_NS, config=harness.context.config
     )
     service = ClusterService(harness.context, member.cluster, membership)
     harness.rpcs = coroutine_rpcs("etcdserverpb.Cluster", service)
