@@ -88,3 +88,14 @@ class FunctionService(Service):
     def stopService(self) -> Deferred[object]:
         super().stopService()
         return maybeDeferred(self._stop)
+
+
+class AsyncService(Service):
+    """A service that stops with a coroutine."""
+
+    def stopService(self) -> Deferred[None]:
+        super().stopService()
+        return Deferred.fromCoroutine(self._stop())
+
+    async def _stop(self) -> None:
+        raise NotImplementedError

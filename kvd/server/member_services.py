@@ -22,6 +22,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.completion import completion_of
 from kvd.base.reactor import Reactor
+from kvd.base.services import AsyncService
 from kvd.bootstrap.identity import InitialLog
 from kvd.bootstrap.start import Bootstrap
 from kvd.errors import DiskFull
@@ -59,7 +60,7 @@ class RecoveredMember:
 
 
 @attrs.define(kw_only=True, eq=False, slots=False)
-class PersistenceService(Service):
+class PersistenceService(AsyncService):
     """
     Locks the data directory and recovers its WAL, or bootstraps or joins a cluster.
 
@@ -122,10 +123,6 @@ class PersistenceService(Service):
         """Return what the start found, and forget it: the Raft log can be large."""
         return self._results.pop()
 
-    def stopService(self) -> Deferred[None]:
-        super().stopService()
-        return Deferred.fromCoroutine(self._stop())
-
     async def _stop(self) -> None:
         self._pause.cancel()
         self._bootstrap.cancel()
@@ -158,7 +155,7 @@ class AmpPeerService(Service):
 
 
 @attrs.define(eq=False, slots=False)
-class RaftService(Service):
+class RaftService(AsyncService):
     """
     Loads the newest snapshot, and runs the Raft node.
 
@@ -190,12 +187,8 @@ class RaftService(Service):
         self._node_stopped = self._node_stopped or self._components.node.stop()
         return self._node_stopped
 
-    def stopService(self) -> Deferred[None]:
-        """Stop once the data directory has every write that this member has served."""
-        super().stopService()
-        return Deferred.fromCoroutine(self._stop())
-
     async def _stop(self) -> None:
+        """Stop once the data directory has every write that this member has served."""
         node = self._components.node
         served = node.applied_index
         while node.saved_index < served and self._node_stopped is None:
@@ -207,7 +200,7 @@ class RaftService(Service):
 
 
 @attrs.define(eq=False, slots=False)
-class KleinApiService(Service):
+class KleinApiService(AsyncService):
     """Serves the Klein resources and gRPC on the client ports, and in-process calls."""
 
     _components: Components
@@ -224,12 +217,8 @@ class KleinApiService(Service):
         self._ports.accept(components.site)
         self._calls.connect(components.site)
 
-    def stopService(self) -> Deferred[None]:
-        """Close the ports, and finish the requests in flight."""
-        super().stopService()
-        return Deferred.fromCoroutine(self._stop())
-
     async def _stop(self) -> None:
+        """Close the ports, and finish the requests in flight."""
         components, site = self._components, self._components.site
         self._calls.close()
         await self._ports.close(accept_backlog=site.is_open)
@@ -250,15 +239,11 @@ class KleinApiService(Service):
 
 
 @attrs.define(eq=False, slots=False)
-class LeadershipService(Service):
+class LeadershipService(AsyncService):
     """Transfers leadership at a stop, so that the cluster needs no election."""
 
     _components: Components
     _has_failed: Callable[[], bool]
-
-    def stopService(self) -> Deferred[None]:
-        super().stopService()
-        return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
         node, backup = self._components.node, self._components.uploader
