@@ -17,7 +17,6 @@ from twisted.internet.defer import Deferred
 
 from kvd.frontend.heartbeats import Heartbeats, wants_heartbeats
 from kvd.frontend.v3.calls import (
-    HAS_PASSWORD,
     READ_ONLY_TRAITS,
     Caller,
     parse_grpc_timeout,
@@ -30,7 +29,7 @@ from kvd.frontend.v3.life_cycle import ServedMethod
 from kvd.net.admission.timing import RequestTiming
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
-from kvd.net.http.exchange import AnyResponse, Request, Response
+from kvd.net.http.exchange import AnyResponse, ClientIdentity, Request, Response
 from kvd.net.http.headers import CREDENTIAL_FIELDS
 from kvd.net.http.port import HttpPort
 from kvd.net.http.websocket import WebSocket
@@ -101,7 +100,7 @@ class Gateway:
             return _ALREADY_LOGGED_IN
         try:
             served = self._find_served(method)
-            caller = Caller(request.client, _read_metadata(request))
+            caller = Caller(_identify_client(request.client), _read_metadata(request))
             seconds = _timeout_seconds(request)
             _check_body_is_intact(request)
         except RequestRejected as error:
@@ -186,11 +185,19 @@ def _read_metadata(request: Request) -> dict[str, bytes]:
         token = _subprotocol_token(request) or token
     if token:
         metadata["authorization"] = token
-    elif request.client.names == ("",):
-        # etcd's gateway forces a certificate without a name on clients that have a
-        # password. They log in when they are told that the user name is empty.
-        metadata[HAS_PASSWORD] = b"true"
     return metadata
+
+
+def _identify_client(client: ClientIdentity) -> ClientIdentity:
+    """
+    Treat a certificate without a name as no credential.
+
+    etcd's gateway forces such a certificate on clients that have a password. They log
+    in when they are told that the user name is empty.
+    """
+    if client.names != ("",):
+        return client
+    return ClientIdentity(client.address, (), client.flow, client.login, client.channel)
 
 
 def _subprotocol_token(request: Request) -> bytes:
