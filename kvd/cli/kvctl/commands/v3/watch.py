@@ -30,6 +30,7 @@ from kvd.cli.kvctl.errors import (
     plain_message,
 )
 from kvd.cli.kvctl.watch_hook import run_for_change
+from kvd.net.client_core import error_kind, needs_login
 
 INTERRUPTED: Final = 5
 
@@ -62,6 +63,8 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
             has_started = True
             with suppress(EndpointFailed), closing(stream["responses"]) as responses:
                 for response in _until_interrupted(responses):
+                    if gateway.auth and not gateway.token and _is_denied(response):
+                        break  # Authentication was enabled. The next call logs in.
                     _print_events(context, response)
                     if context.trailing:
                         _run_for_events(context, response)
@@ -83,6 +86,11 @@ def _until_interrupted(responses: Iterator[Message]) -> Iterator[Message]:
     yield from islice(responses, 1)
     with suppress(ErrorResponse):
         yield from responses
+
+
+def _is_denied(response: Message) -> bool:
+    """Return whether a watch without a token was canceled for the lack of one."""
+    return needs_login(error_kind(response.get("cancel_reason", "")), "")
 
 
 def _run_for_events(context: Context, response: Message) -> None:

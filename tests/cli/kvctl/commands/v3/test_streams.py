@@ -80,6 +80,24 @@ def test_watch_resumes_after_a_shutdown_but_not_after_a_rejection(gateway):
     assert gateway.sent[1]["create_request"]["start_revision"] == 10
 
 
+DENIED = {"canceled": True, "cancel_reason": "etcdserver: permission denied"}
+
+
+def test_watch_with_a_password_logs_in_once_authentication_is_enabled(gateway):
+    disabled = {"error": {"message": "etcdserver: authentication is not enabled"}}
+    gateway.lines = [[disabled], [put_event(9), DENIED]]
+    gateway.lines += [[{"token": "t"}], [put_event(10), DENIED]]
+    status, out, err = kvctl(gateway, "--user", "ann:secret", "watch", "a")
+    assert gateway.sent[3]["create_request"]["start_revision"] == 10
+    assert (status, out) == (5, "PUT\na\n1\n" * 2)
+    assert err == "Error: the server canceled the watch: permission denied\n"
+
+
+def test_watch_without_a_password_exits_when_it_is_denied(gateway):
+    gateway.lines = [[put_event(9), DENIED]]
+    assert kvctl(gateway, "watch", "a")[0] == 5
+
+
 def test_watch_reconnects_when_the_heartbeats_stop(gateway, monkeypatch):
     monkeypatch.setattr("kvd.cli.kvctl.connection.transport._SILENCE_SECONDS_MAX", 0.1)
     gateway.lines, gateway.hangs = [[], [put_event(9), {"canceled": True}]], True
