@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from ipaddress import IPv6Address, IPv6Network
+from math import inf
 from typing import Final, TypeAlias
 
 Task: TypeAlias = Callable[[], object]
@@ -137,7 +138,7 @@ class Flow(FairShareNode):
     :ivar transferred_bytes: the data of large requests and responses that its client
         has sent or accepted.
     :ivar apply_seconds: the time it took to apply the flow's latest write.
-    :ivar has_renewed: whether it has made a ``LeaseKeepAlive`` call.
+    :ivar renews_until: when the last of the leases that it has renewed would expire.
     """
 
     def __init__(self, principal: Principal, address: str = "") -> None:
@@ -156,7 +157,7 @@ class Flow(FairShareNode):
         self.apply_seconds = 0.0
         self.requests = 0
         self.watchers = 0
-        self.has_renewed = False
+        self.renews_until = -inf
         principal.flows[self] = None
 
     def move_to_principal(self, principal: Principal) -> None:

@@ -76,7 +76,7 @@ class BasePort(Factory):
         # have not closed yet.
         self._rejected: set[PortConnection] = set()
         self._rejections_max = REJECTIONS_MAX
-        self._by_principal = ConnectionsByPrincipal()
+        self._by_principal = ConnectionsByPrincipal(clock)
         # The time at which each connection times out while waiting for a request, for a
         # close, or while idle.
         self.deadlines: dict[PortConnection, float] = {}

@@ -6,6 +6,8 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from twisted.internet.interfaces import IReactorTime
+
 from kvd.net.admission.fair_set import FairSet, Owner
 from kvd.net.admission.principals import client_network
 from kvd.net.http.port_connection import PortConnection
@@ -21,13 +23,17 @@ _LOGIN_SHARE: Final = 100
 class ConnectionsByPrincipal:
     """The open connections of a port, grouped by principal and then by address."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock: Final = clock
         self._identified: Final[FairSet[PortConnection]] = FairSet()
         self._anonymous: Final[FairSet[PortConnection]] = FairSet()
         self._owners: Final[dict[PortConnection, Owner]] = {}
         # The number of responses that each connection had sent when it was last
         # considered for eviction. An unchanged number shows that it has been idle.
         self._responses: Final[dict[PortConnection, int]] = {}
+        # The groups that were searched in full this second, to bound a flood's cost.
+        self._searched: Final[set[FairSet[PortConnection]]] = set()
+        self._second = 0
 
     def add(self, connection: PortConnection) -> None:
         """Add a connection, and regroup it whenever a user authenticates on it."""
@@ -66,11 +72,11 @@ class ConnectionsByPrincipal:
         # Only a client that has no connection may displace another client's.
         own = self._pool_of(new).groups.get(principal)
         if own is None:
-            return _newest_waiting(pool)
+            return self._newest_waiting(pool)
         own = own.groups.get(network, own)
         if all(map(_is_unused, islice(reversed(own.items), CANDIDATES_MAX))):
             return None  # A flood of silent connections must not end the watches.
-        victim = _newest_waiting(own) or self._least_active(own)
+        victim = self._newest_waiting(own) or self._least_active(own)
         return victim if victim.is_replaceable else None
 
     def _pool_of(self, connection: PortConnection) -> FairSet[PortConnection]:
@@ -82,29 +88,43 @@ class ConnectionsByPrincipal:
         candidates = list(islice(group.items, CANDIDATES_MAX))
         for connection in candidates:
             is_quiet = connection.responses_sent == self._responses.get(connection, 0)
-            if connection.is_idle and is_quiet and not connection.flow.has_renewed:
+            if connection.is_idle and is_quiet and not self._renews(connection):
                 return connection
             group.items.move_to_end(connection)
             self._responses[connection] = connection.responses_sent
         return min(
-            candidates,
-            key=lambda it: (it.flow.has_renewed, it.has_request_in_progress),
+            candidates, key=lambda it: (self._renews(it), it.has_request_in_progress)
         )
 
+    def _newest_waiting(self, group: FairSet[PortConnection]) -> PortConnection | None:
+        """
+        Return a connection that has only watches or lock requests, or None.
 
-def _newest_waiting(group: FairSet[PortConnection]) -> PortConnection | None:
-    """
-    Return a connection that has only watches or lock requests, or None.
+        The new connection may carry a health check or a renewal, for example from a
+        load balancer. Choosing the newest spares the established watches, except in a
+        burst.
+        """
+        found = self._search(group, CANDIDATES_MAX)
+        if (second := int(self._clock.seconds())) != self._second:
+            self._second = second
+            self._searched.clear()
+        if found is None and group not in self._searched:
+            self._searched.add(group)
+            found = self._search(group, len(group.items))
+        return found
 
-    The new connection may carry a health check or a renewal, for example from a load
-    balancer. Choosing the newest spares the established watches, except in a burst.
-    """
-    for connection in list(islice(reversed(group.items), CANDIDATES_MAX)):
-        if connection.is_waiting and not connection.flow.has_renewed:
-            return connection
-        if not _is_unused(connection):
-            group.items.move_to_end(connection, last=False)
-    return None
+    def _search(
+        self, group: FairSet[PortConnection], count: int
+    ) -> PortConnection | None:
+        for connection in list(islice(reversed(group.items), count)):
+            if connection.is_waiting and not self._renews(connection):
+                return connection
+            if not _is_unused(connection):  # Keep it out of the next search's way.
+                group.items.move_to_end(connection, last=False)
+        return None
+
+    def _renews(self, connection: PortConnection) -> bool:
+        return connection.flow.renews_until > self._clock.seconds()
 
 
 def _is_unused(connection: PortConnection) -> bool:

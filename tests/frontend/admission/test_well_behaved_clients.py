@@ -312,6 +312,22 @@ def test_http1_connection_is_spared_between_its_renewals(start_member):
     assert (renewer.end, reader.end) == ("open", "closed")
 
 
+@pytest.mark.parametrize(("seconds", "is_spared"), [(19, True), (21, False)])
+def test_connection_is_spared_only_for_the_ttl_of_its_last_renewal(
+    start_member, seconds, is_spared
+):
+    member = start_member(connections_max=2)
+    member.call("LeaseGrant", pb.LeaseGrantRequest(ID=7, TTL=20))
+    older, renewer = (member.connect("balancer") for _ in range(2))
+    for client in older, renewer:
+        client.start("Watch", pb.WatchRequest(create_request={"key": b"a"}))
+    renewer.start("LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=7))
+    member.settle()
+    member.wait(seconds)
+    member.connect("balancer")
+    assert member.site._rejected == {(older if is_spared else renewer).client.protocol}
+
+
 def test_idle_http2_connection_makes_way_for_a_health_check(start_member):
     member = start_member(connections_max=2)
     idle = [member.connect("balancer") for _ in range(2)]

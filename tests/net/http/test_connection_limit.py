@@ -53,12 +53,29 @@ def test_client_with_a_connection_does_not_displace_the_watches_of_others(make_p
     assert ends(clients) == ["open"] * 3
 
 
-def test_watch_behind_many_idle_connections_is_found_by_a_later_attempt(make_port):
-    port = make_port(connections_max=CANDIDATES_MAX + 1)
+def test_watch_behind_many_idle_connections_makes_way_at_once(make_port):
+    port = make_port(connections_max=3 * CANDIDATES_MAX + 1)
     watch = port.connect("a").send(WATCH)
-    for _ in range(CANDIDATES_MAX + 3):
+    for _ in range(3 * CANDIDATES_MAX):
         port.connect("a").send(GET)
+    assert port.connect("a").send(GET).output.startswith(b"HTTP/1.1 200 ")
     assert watch.end == "closed"
+
+
+def test_all_connections_are_searched_at_most_once_a_second(make_port):
+    port = make_port(connections_max=5 * CANDIDATES_MAX)
+    clients = [port.connect("a").send(GET) for _ in range(5 * CANDIDATES_MAX)]
+    assert port.connect("a").output.startswith(b"HTTP/1.1 503 ")
+    watch = clients[0].send(WATCH)
+    assert port.connect("a").output.startswith(b"HTTP/1.1 503 ")
+    port.clock.rightNow += 1
+    assert (port.connect("a").end, watch.end) == ("open", "closed")
+
+
+def test_surplus_watchers_displace_only_each_other(make_port):
+    port = make_port(connections_max=100)
+    watches = [port.connect("a").send(WATCH) for _ in range(300)]
+    assert ends(watches[:99]) == ["open"] * 99
 
 
 def test_flood_of_silent_connections_ends_a_bounded_number_of_watches(make_port):

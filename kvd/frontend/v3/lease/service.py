@@ -35,6 +35,7 @@ from kvd.frontend.v3.lease.sharing import (
     SharedLeases,
     is_shared_id,
 )
+from kvd.net.admission.principals import Flow
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.leases import LEASE_BYTES, Lease
@@ -222,9 +223,7 @@ class Leases:
     # -- keep-alives ----------------------------------------------------------------
 
     def lease_keep_alive(self, caller: Caller, outlet: ResponseOutlet) -> RequestStream:
-        if caller.client.flow is not None:
-            caller.client.flow.has_renewed = True
-        return KeepAliveStream(self, outlet, self._clock)
+        return KeepAliveStream(self, outlet, self._clock, caller.client.flow)
 
     def record_keep_alive_failure(self, rejection: Rejection) -> None:
         """Count a failed keep-alive stream, and log repeated failures."""
@@ -269,7 +268,11 @@ class KeepAliveStream:
     """
 
     def __init__(
-        self, service: Leases, outlet: ResponseOutlet, clock: IReactorTime
+        self,
+        service: Leases,
+        outlet: ResponseOutlet,
+        clock: IReactorTime,
+        flow: Flow | None,
     ) -> None:
         self._service = service
         self._outlet = outlet
@@ -279,6 +282,8 @@ class KeepAliveStream:
         self._ready: Deferred[None] | None = None
         self._is_half_closed = False
         self._has_ended = False
+        self._flow = flow
+        self._spare_connection(clock.seconds() + service.retry_seconds_max)
 
     def on_request(self, request: pb.LeaseKeepAliveRequest) -> Deferred[None] | None:
         """Queue the renewal of a lease."""
@@ -307,6 +312,11 @@ class KeepAliveStream:
         """Discard the pending renewals, because the call has ended."""
         self._has_ended = True
         self._pending.clear()
+
+    def _spare_connection(self, until: float) -> None:
+        """Keep ``connections-max`` from closing a connection that a lease needs."""
+        if self._flow is not None and until > self._flow.renews_until:
+            self._flow.renews_until = until
 
     def _can_accept_request(self) -> bool:
         pending = len(self._pending)
@@ -364,6 +374,7 @@ class KeepAliveStream:
                     self._request_renewal(again)
                     return
             pending.popleft()
+            self._spare_connection(now + ttl)
             response = pb.LeaseKeepAliveResponse(ID=first.lease_id, TTL=ttl)
             self._outlet.send(self._service.headers.encode(first.revision, response))
         if self._is_half_closed and not pending:
