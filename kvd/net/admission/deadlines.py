@@ -6,7 +6,9 @@ from collections import OrderedDict
 from heapq import heappop, heappush
 from typing import Final, Protocol
 
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.base.timers import Timer
 
 TICK_SECONDS: Final = 0.1
 EXPIRE_BATCH_MAX: Final = 16
@@ -45,7 +47,7 @@ class Deadlines:
         # The gRPC calls whose deadlines fall in each timer tick.
         self._due: dict[int, dict[ExpiringCall, None]] = {}
         self._ticks: list[int] = []  # the timer ticks that have deadlines, as a heap
-        self._tick_call: IDelayedCall | None = None
+        self._tick_call = Timer()
         self._next = 0  # the tick at which the pending timer fires
         # Calls whose deadlines have passed but that have not been ended yet. Calls can
         # arrive faster than they expire, so one that ends otherwise must leave at once.
@@ -61,9 +63,7 @@ class Deadlines:
         """Cancel the timer, once all calls have ended. New ones can still be added."""
         self._due.clear()
         self._ticks.clear()
-        if self._tick_call is not None:
-            self._tick_call.cancel()
-            self._tick_call = None
+        self._tick_call.cancel()
 
     def _add_deadline(self, call: ExpiringCall, now: float, deadline: float) -> None:
         at = int(now / TICK_SECONDS)
@@ -91,16 +91,13 @@ class Deadlines:
         """
         Schedule the timer for the earliest deadline, unless it already fires by then.
         """
-        if self._tick_call is not None:
-            if self._next <= self._ticks[0]:
-                return
-            self._tick_call.cancel()
+        if self._tick_call.is_pending and self._next <= self._ticks[0]:
+            return
         self._next = self._ticks[0]
         seconds = max(self._next * TICK_SECONDS - self._clock.seconds(), 0.0)
-        self._tick_call = self._clock.callLater(seconds, self._on_timer)
+        self._tick_call.restart(self._clock, seconds, self._on_timer)
 
     def _on_timer(self) -> None:
-        self._tick_call = None
         while self._ticks and self._ticks[0] <= self._next:
             self._overdue.update(self._due.pop(heappop(self._ticks)))
         if not self._is_batch_scheduled:
