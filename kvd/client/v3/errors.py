@@ -86,8 +86,3 @@ def parse_error_response(response: RawResponse) -> RequestRejected:
         return make_request_error(response.status, message, code)
     hints = [f" ({hint})" for text, hint in _HINTS.items() if text in message]
     return RequestRejected(response.status, message + "".join(hints))
-
-
-def is_token_error(problem: RequestRejected) -> bool:
-    """Return True if the request was rejected because of its auth token."""
-    return error_kind(problem.message, problem.code) is ErrorKind.INVALID_TOKEN

@@ -19,7 +19,6 @@ from kvd.client.failover import Failover
 from kvd.client.http_transport import JSON, ClientRequest, RawResponse
 from kvd.client.ownership import Waiters
 from kvd.client.v3.errors import (
-    is_token_error,
     parse_error_response,
 )
 from kvd.client.v3.streams import ResponseStream, StreamHealthMonitor
@@ -172,7 +171,8 @@ class GatewayClient:
             try:
                 http_response = await self._failover.long_poll(request, endpoint)
             except RequestRejected as problem:
-                if not has_started or not is_token_error(problem):
+                kind = error_kind(problem.message, problem.code)
+                if not has_started or kind is not ErrorKind.INVALID_TOKEN:
                     raise
                 # Renew the token, but do not resend the watch request, because its
                 # start revision is outdated. The caller must build a new one.

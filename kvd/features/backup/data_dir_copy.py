@@ -51,13 +51,11 @@ class BackupSummary:
     A summary of a completed backup.
 
     :ivar member: the identity of the source member.
-    :ivar identity: the new identity of the backup.
     :ivar checksum: see :class:`kvd.replica.storage.contents.BackupChecksum`.
     :ivar notes: warnings for the operator about the source data directory.
     """
 
     member: Identity
-    identity: Identity
     snapshot_index: int
     snapshot_bytes: int
     entries: int
@@ -108,7 +106,6 @@ def back_up(
     file = contents.snapshot or NO_SNAPSHOT
     return BackupSummary(
         member=contents.identity,
-        identity=identity,
         snapshot_index=file.meta.index,
         snapshot_bytes=file.size,
         entries=len(contents.entries),

@@ -89,7 +89,6 @@ class Http2Connection:
     ) -> None:
         config, clock = port.settings, port.clock
         self._port = port
-        self._client = client
         self._after_reading = port.admission.after_reading
         self._scheduler = port.scheduler
         self._flow = flow = client.flow or port.track_connection(client)

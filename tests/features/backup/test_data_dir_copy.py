@@ -88,7 +88,7 @@ def test_backup_holds_the_snapshot_and_all_later_entries():
     # Entry 10 was acknowledged, although the commit index on disk does not cover it.
     assert found.entries == tuple(entry(index, 2) for index in range(5, 11))
     assert found.hard_state == state(term=2, vote=0, commit=10)
-    assert attrs.astuple(done, recurse=False)[2:8] == (4, 19, 6, 103, 10, 2)
+    assert attrs.astuple(done, recurse=False)[1:7] == (4, 19, 6, 103, 10, 2)
     # The source member is unaffected and can keep writing.
     machine.save(None, [entry(11, 2)])
     machine.reopen()

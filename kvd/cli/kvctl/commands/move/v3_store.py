@@ -296,10 +296,6 @@ class V3Store:
             for item in change.events
         )
 
-    async def write(self, records: tuple[Record, ...]) -> None:
-        """Write records in one transaction, skipping those whose lease has expired."""
-        await self._write(records)
-
     async def create(self, record: Record) -> Record | None:
         """Create a key and return None, or return the record that already exists."""
         done = await self._write_with_leases(
@@ -316,7 +312,7 @@ class V3Store:
 
     async def replace(self, record: Record, _existing: Record) -> None:
         """Overwrite an existing key."""
-        await self._write((record,))
+        await self.write((record,))
 
     async def import_records(self, records: tuple[Record, ...]) -> None:
         """
@@ -325,7 +321,7 @@ class V3Store:
         """
         deleted = tuple(record for record in records if record.value is None)
         if deleted:
-            await self._write(deleted)
+            await self.write(deleted)
         kept = tuple(record for record in records if record.value is not None)
         await self._write_with_leases(kept, self._send_import)
 
@@ -344,7 +340,7 @@ class V3Store:
         if kvs:
             await self._clients.call("kvd/import", kvs=kvs)
 
-    async def _write(self, records: tuple[Record, ...]) -> TxnResult:
+    async def write(self, records: tuple[Record, ...]) -> TxnResult:
         """Put or delete the records in one transaction."""
 
         async def send(writable: Sequence[Record]) -> TxnResult:
