@@ -29,7 +29,7 @@ def align_timers(clock: IReactorTime) -> None:
     setattr(clock, _ORIGIN, clock.seconds())
 
 
-class Timer:
+class OneShotTimer:
     """A delayed call that is pending at most once, and can be canceled at any time."""
 
     def __init__(self) -> None:

@@ -15,7 +15,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.client.ownership import with_cleanup
 from kvd.client.timeouts import report_contention
 
@@ -51,7 +51,7 @@ class LocalQueue:
     # The queued waiters whose timeouts do not know yet that the resource is busy.
     _unaware: set[Waiter] = attrs.field(factory=set)
     _admitted: set[Waiter] = attrs.field(factory=set)
-    _timer: Timer = attrs.field(factory=Timer, init=False)
+    _timer: OneShotTimer = attrs.field(factory=OneShotTimer, init=False)
 
     def run(self, wait: Callable[[Waiter], Awaitable[T]], group: str) -> Deferred[T]:
         """Call ``wait`` in its turn. It counts as a waiter until it completes."""

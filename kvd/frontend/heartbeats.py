@@ -13,7 +13,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.errors import Unavailable
 from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
@@ -52,7 +52,7 @@ class Heartbeats:
     _streams: dict[HeartbeatStream, Flow] = attrs.field(factory=dict, init=False)
     # The streams whose heartbeat is queued in the scheduler. They get no second one.
     _queued: set[HeartbeatStream] = attrs.field(factory=set, init=False)
-    _timer: Timer = attrs.field(factory=Timer, init=False)
+    _timer: OneShotTimer = attrs.field(factory=OneShotTimer, init=False)
 
     def add(self, stream: HeartbeatStream, flow: Flow) -> None:
         """Start a stream's heartbeats, and charge their CPU time to ``flow``."""

@@ -23,7 +23,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.errors import ArchiveError
 from kvd.net.admission.principals import client_network
 from kvd.net.admission.scheduler import Scheduler
@@ -201,7 +201,7 @@ class Spool:
         self._is_filling = self._is_queued = False
         self._writes = 0
         self._error: Exception | None = None
-        self._timer = Timer()
+        self._timer = OneShotTimer()
 
     def start(self) -> None:
         """Reserve disk space, and start the periodic check."""

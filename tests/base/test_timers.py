@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from kvd.base.timers import Timers, align_timers
+from kvd.base.timers import OneShotTimer, Timers, align_timers
 
 
 def test_tasks_repeat_until_timers_are_stopped():
@@ -105,3 +105,16 @@ def test_aligned_periodic_tasks_fire_together_even_if_started_at_different_times
     assert len({item % 100 for item in late}) == iterations
     assert not is_aligned or late[0] == 10_013
     timers.stop()
+
+
+def test_one_shot_timer_is_pending_at_most_once():
+    clock, done, timer = Clock(), [], OneShotTimer()
+    timer.start(clock, 1, lambda: done.append("replaced"))
+    timer.restart(clock, 2, lambda: done.append(timer.is_pending))
+    timer.start(clock, 1, lambda: done.append("ignored"))
+    clock.pump([1, 1])
+    assert done == [False]
+    timer.start(clock, 1, lambda: done.append("canceled"))
+    for _ in range(2):
+        timer.cancel()
+    assert not clock.getDelayedCalls()

@@ -20,7 +20,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from twisted.web.iweb import IResponse
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.client.errors import BadResponse, ClientError
 from kvd.client.failover import Failover
 from kvd.client.limits import Limits
@@ -148,7 +148,7 @@ class StreamHealthMonitor:
     _open: dict[ResponseStream, Callable[[float], None]] = attrs.field(
         factory=dict, init=False
     )
-    _probing: Timer = attrs.field(factory=Timer, init=False)
+    _probing: OneShotTimer = attrs.field(factory=OneShotTimer, init=False)
 
     def read(
         self,

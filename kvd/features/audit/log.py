@@ -34,7 +34,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.errors import ConfigError
 from kvd.replica.storage.worker import Worker
 
@@ -182,12 +182,12 @@ class AuditLog:
         self._batch_bytes = self._batch_error_bytes = 0
         self._waiting_bytes = self._error_bytes = 0
         self._errors: dict[_ErrorKey, _ErrorLineRateLimit] = {}
-        self._summary_call = Timer()
+        self._summary_call = OneShotTimer()
         # Writes that need several audit lines and wait for buffer space, oldest first.
         # Each item holds the arguments of a write_continuation_lines() call.
         self._backlog: deque[tuple[Iterator[str], int, str, str]] = deque()
         self._backlog_bytes = 0
-        self._drain_call = Timer()
+        self._drain_call = OneShotTimer()
         self._call: IDelayedCall | None = None
         self._is_writing = False
         self._is_failing = self._is_closed = False

@@ -21,7 +21,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.base.timers import Timer, Timers
+from kvd.base.timers import OneShotTimer, Timers
 from kvd.config import Config
 from kvd.errors import KvdError, Unavailable, UnavailableReason
 from kvd.frontend.space.alarm import NoSpaceAlarm, is_nearly_full, propose_internal
@@ -141,7 +141,7 @@ class Quota:
         self._bytes_until_check = 0
         self._overdraw_at_bytes = 0  # what must be saved before the next overdraft
         self._waiting: Final[dict[Deferred[None], _WaitingWrite]] = {}
-        self._retry = Timer()
+        self._retry = OneShotTimer()
         self._is_compacting = False
         self._log_not_before = 0.0
         self._lease_warning_not_before = 0.0

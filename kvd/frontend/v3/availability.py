@@ -8,7 +8,7 @@ from typing import Final
 
 from twisted.internet.defer import Deferred
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.frontend.v3.calls import (
     Caller,
     Encoded,
@@ -64,7 +64,7 @@ class Availability:
         self._has_leader = False
         self._is_stalled = False
         self._leader_lost_at = -inf
-        self._call = Timer()
+        self._call = OneShotTimer()
         self._streams: dict[_RequireLeaderStream, None] = {}
 
     def start(self) -> None:

@@ -9,7 +9,7 @@ from typing import Final
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 from kvd.store.protobuf.messages import (
@@ -44,7 +44,7 @@ class HealthService:
         self._watches: Final[dict[_HealthWatch, None]] = {}
         self.polled_status = 0
         self._outdated: deque[_HealthWatch] = deque()
-        self._call = Timer()
+        self._call = OneShotTimer()
 
     def status(self) -> int:
         """Return ``SERVING`` or ``NOT_SERVING``."""

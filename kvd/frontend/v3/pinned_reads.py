@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.frontend.v3.long_responses import make_abortable
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.rpc_errors import Rejection
@@ -53,7 +53,7 @@ class RevisionPinningReads:
         self._clock = clock
         # The reads in flight, keyed by their Deferred results.
         self._reads: dict[Deferred[Any], _RevisionPinningRead] = {}
-        self._timer = Timer()
+        self._timer = OneShotTimer()
 
     def track(
         self,

@@ -8,7 +8,7 @@ from typing import Final, Protocol
 
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 
 TICK_SECONDS: Final = 0.1
 EXPIRE_BATCH_MAX: Final = 16
@@ -47,7 +47,7 @@ class Deadlines:
         # The gRPC calls whose deadlines fall in each timer tick.
         self._due: dict[int, dict[ExpiringCall, None]] = {}
         self._ticks: list[int] = []  # the timer ticks that have deadlines, as a heap
-        self._tick_call = Timer()
+        self._tick_call = OneShotTimer()
         self._next = 0  # the tick at which the pending timer fires
         # Calls whose deadlines have passed but that have not been ended yet. Calls can
         # arrive faster than they expire, so one that ends otherwise must leave at once.

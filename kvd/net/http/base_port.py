@@ -11,7 +11,7 @@ from twisted.internet.interfaces import IProtocol, IReactorTime
 from twisted.internet.protocol import Factory
 
 from kvd.base.after_reading import AfterReading
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.config import Config
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.principals import Flow
@@ -88,7 +88,7 @@ class BasePort(Factory):
             clock, AfterReading(clock), config
         )
         self.scheduler = self.admission.scheduler
-        self._sweep_call = Timer()
+        self._sweep_call = OneShotTimer()
 
     def route(
         self,

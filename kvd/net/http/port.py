@@ -8,7 +8,7 @@ from typing import Final
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IReactorTime
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.config import Config
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.http import common_responses
@@ -48,8 +48,8 @@ class HttpPort(BasePort):
         # the in-process and HTTP/2 requests in flight; a dict is used as an ordered set
         self.calls: dict[Call, None] = {}
         self._drained: Deferred[None] | None = None
-        self._drain_call = Timer()
-        self._last_requests_call = Timer()
+        self._drain_call = OneShotTimer()
+        self._last_requests_call = OneShotTimer()
 
     # -- Life cycle --------------------------------------------------------------------
 

@@ -10,7 +10,7 @@ from typing import Final
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.raft.messages import RaftRole
 from kvd.replica.apply.checksums import CHECK_REQUEST, NAME, encode_checksum_report
 from kvd.replica.node.context import NodeContext
@@ -61,7 +61,7 @@ class CorruptionCheck:
         self._on_failure = on_failure
         self._requested_at = self._clock.seconds()
         self._request_index = 0
-        self._step_call = Timer()
+        self._step_call = OneShotTimer()
         self._own_checksum = b""
         self._reports_seen = 0
         self._last_report_at = 0.0

@@ -15,7 +15,7 @@ from twisted.logger import Logger
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.errors import PeerError
 from kvd.replica.transport.commands import DECLINED, AmpValues
 from kvd.replica.transport.http_queries import NOT_FOR_CLIENTS
@@ -89,8 +89,8 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
         self._box_keys = self._box_bytes = 0
         self._requests_in_read = 0
         self._after_dispatch: Callable[[], object] | None = None
-        self._tick_call = Timer()
-        self._abort_call = Timer()
+        self._tick_call = OneShotTimer()
+        self._abort_call = OneShotTimer()
         self._silent_ticks = 0
         self._close_waiters: list[Deferred[None]] = []
         self._lost = False

@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.protocols import amp
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.errors import PeerError
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.transport.commands import (
@@ -150,7 +150,7 @@ class InboundConnection(MessageConnection):
         super().__init__(clock=clock, settings=settings, identity=identity)
         self._listener = listener
         self._incoming_snapshot: IncomingSnapshot | None = None
-        self._hello_call = Timer()
+        self._hello_call = OneShotTimer()
         self.member_id = 0
         self.directory_id = self.process_id = 0
         self.rejection_code: RejectionCode | None = None

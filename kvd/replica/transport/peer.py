@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from kvd.base.class_logger import ClassLogger
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.errors import PeerError
 from kvd.raft.messages import Message
 from kvd.replica.transport.commands import (
@@ -99,12 +99,12 @@ class Peer:
         self.connection: OutboundConnection | None = None
         self._connected_since: float | None = None
         self._attempt: Deferred[OutboundConnection] | None = None
-        self._retry_call = Timer()
+        self._retry_call = OneShotTimer()
         self._failures = 0
         self._dialed_at = 0.0
         self._prompt_failures = 0  # Consecutive attempts that failed without delay.
         self._redialed_at = -inf  # When a lost connection was last redialed at once.
-        self._unanswered_call = Timer()
+        self._unanswered_call = OneShotTimer()
         self._round_trip_seconds = 0.0
         self._logged_reason = ""
         self._running = False

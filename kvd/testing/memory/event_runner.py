@@ -10,6 +10,7 @@ from inspect import iscoroutine
 import attrs
 from twisted.internet.defer import Deferred
 
+from kvd.base.timers import OneShotTimer
 from kvd.base.twisted_compat import awaiting_coroutines
 from kvd.testing.clock import SimulatedProcess, Timer, VirtualTime
 from kvd.testing.memory.errors import TooManyIterations
@@ -26,6 +27,8 @@ def describe_timer(timer: Timer) -> str:
     process = timer.process
     if process is not None and function == process.run:
         function = timer.args[0]
+    if isinstance(getattr(function, "__self__", None), OneShotTimer):
+        function = timer.args[-1]
     while isinstance(function, partial):
         function = function.func
     deferred = getattr(function, "__self__", None)

@@ -187,9 +187,9 @@ def test_streams_that_require_a_leader_are_closed_in_batches_when_it_is_lost(
     clock.advance(3)
     assert sum(len(outlet.ends) for outlet in outlets) == CLOSE_BATCH_MAX
     clock.callLater = call_later
-    (seconds, end_more), *_ = scheduled
+    (seconds, end_more, *args), *_ = scheduled
     assert seconds == 0
-    end_more()
+    end_more(*args)
     assert sum(len(outlet.ends) for outlet in outlets) == CLOSE_BATCH_MAX + 1
     availability.stop()
     assert availability._clock.getDelayedCalls() == []

@@ -9,7 +9,7 @@ from typing import Final
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.base.timers import Timer
+from kvd.base.timers import OneShotTimer
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.incremental_stream import IncrementalResponseStream, ResponseSteps
 from kvd.frontend.v3.long_responses import AutoReleasedMemory
@@ -47,7 +47,7 @@ class SnapshotStream(IncrementalResponseStream):
     _spool: Spool | None = attrs.field(default=None, init=False)
     _size: int = attrs.field(default=0, init=False)
     # The timer that aborts a slow snapshot, or None if none is in progress.
-    _time_limit: Timer = attrs.field(factory=Timer, init=False)
+    _time_limit: OneShotTimer = attrs.field(factory=OneShotTimer, init=False)
 
     # The request is ignored, because SnapshotRequest has no fields.
     def prepare_responses(self, request: SnapshotRequest) -> Deferred[ResponseSteps]:  # noqa: ARG002
