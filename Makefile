@@ -169,8 +169,9 @@ UNIT := $(NOT_UNIT:%=--ignore=tests/%)
 SLOW := slow or system or netns
 # In make test-all, the tests of the core packages run only once, in make coverage.
 # Separate runs share the files, because every xdist worker would collect all tests.
+SHARDS = $(or $(filter-out 0,$(WORKERS)),1)
 unit: $(TESTS) ## run the unit tests that are not marked slow
-	@seq $(WORKERS) | xargs -P 0 -I {} env KVD_SHARD={}/$(WORKERS) \
+	@seq $(SHARDS) | xargs -P 0 -I {} env KVD_SHARD={}/$(SHARDS) \
 		$(PYTEST) $(UNIT) -m "not ($(SLOW))" $(if $(ALL),$(COMPLETE:%=--ignore=tests/%))
 
 # make simulation runs the seeds below 250.
