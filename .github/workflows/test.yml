@@ -45,3 +45,5 @@ jobs:
         with:
           python-version: "3.13"
       - run: make test PYTHON=python3.13
+      # A separate environment shows whether the docs extra is complete.
+      - run: make docs PYTHON=python3.13 VENV="$RUNNER_TEMP/docs"
