@@ -18,9 +18,7 @@ from kvd.client.errors import Attempt, BadResponse, NoResponse, RequestRejected
 from kvd.client.failover import Failover
 from kvd.client.http_transport import JSON, ClientRequest, RawResponse
 from kvd.client.ownership import Waiters
-from kvd.client.v3.errors import (
-    parse_error_response,
-)
+from kvd.client.v3.errors import parse_error_response
 from kvd.client.v3.streams import ResponseStream, StreamHealthMonitor
 from kvd.net.client_core import ErrorKind, encode_message, error_kind, needs_login
 

@@ -16,6 +16,7 @@ from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from zope.interface import classImplements
 
+from kvd.base.timers import OneShotTimer
 from kvd.net.admission.principals import Flow
 from kvd.net.http.exchange import ClientIdentity
 from kvd.net.http.write_buffer import (
@@ -116,7 +117,7 @@ class Http2Connection:
         self._pong_seconds = config.grpc_keepalive_timeout / 1000
         self._clock = clock
         self._last_received_at = clock.seconds()
-        self._keepalive_call: IDelayedCall | None = None
+        self._keepalive_call = OneShotTimer()
         self._memory_retry_call: IDelayedCall | None = None
         self._closing = False
         self._is_lost = False
@@ -188,7 +189,7 @@ class Http2Connection:
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's signature
         self._closing = True
-        self._cancel_keepalive()
+        self._keepalive_call.cancel()
         self._drop_streams()
         self._unsent_memory.close()
         self._flow.close()
@@ -291,7 +292,7 @@ class Http2Connection:
     def abort(self) -> None:
         """Close immediately, discarding unsent data and canceling pending responses."""
         self._closing = True
-        self._cancel_keepalive()
+        self._keepalive_call.cancel()
         self._drop_streams()
         self._transport.abortConnection()
 
@@ -379,27 +380,19 @@ class Http2Connection:
         """
         Send a PING if the client has been silent too long, else check again later.
         """
-        self._keepalive_call = None
         if not self._keepalive_seconds:
             return
         silent_seconds = self._clock.seconds() - self._last_received_at
         left = self._keepalive_seconds - silent_seconds
         if left > 0:
-            self._keepalive_call = self._clock.callLater(left, self._schedule_keepalive)
+            self._keepalive_call.start(self._clock, left, self._schedule_keepalive)
             return
-        self._keepalive_call = self._clock.callLater(
-            self._pong_seconds, self._check_ping_acknowledged, self._last_received_at
-        )
+        check = partial(self._check_ping_acknowledged, self._last_received_at)
+        self._keepalive_call.start(self._clock, self._pong_seconds, check)
         self._layer.ping()
         self.flush()
 
-    def _cancel_keepalive(self) -> None:
-        if self._keepalive_call is not None:
-            self._keepalive_call.cancel()
-            self._keepalive_call = None
-
     def _check_ping_acknowledged(self, last_received_at: float) -> None:
-        self._keepalive_call = None
         if self._last_received_at > last_received_at:
             self._schedule_keepalive()
         else:
@@ -500,7 +493,7 @@ class Http2Connection:
             return
         self._write_output()
         self._closing = True
-        self._cancel_keepalive()
+        self._keepalive_call.cancel()
         self._drop_streams()
         self._port.clear_timeout(self)
         self._transport.unregisterProducer()

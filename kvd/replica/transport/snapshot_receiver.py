@@ -7,11 +7,12 @@ from typing import NamedTuple
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from kvd.base.class_logger import ClassLogger
 from kvd.base.completion import completion_of
+from kvd.base.timers import OneShotTimer
 from kvd.errors import InsufficientDiskSpace, PeerError, StorageError
 from kvd.raft.messages import InstallSnapshot
 from kvd.replica.node.interfaces import Persistence, SnapshotWriter
@@ -66,7 +67,7 @@ class IncomingSnapshot:
     def __attrs_post_init__(self) -> None:
         self.member_id = self.message.sender
         self._stall_seconds = self._settings.snapshot_stall_seconds
-        self._stall_call: IDelayedCall | None = None
+        self._stall_call = OneShotTimer()
         self._writer: SnapshotWriter | None = None
         self._waiting: list[bytes] = []
         self._responses: list[Deferred[AmpValues]] = []
@@ -137,7 +138,7 @@ class IncomingSnapshot:
         """
         if not self._finished:
             self._finished = True
-            self._cancel_stall_timeout()
+            self._stall_call.cancel()
             self._log.warn(
                 "receiving a snapshot from member {member_id:x} failed after "
                 "{received} of {size} bytes: {why}",
@@ -151,7 +152,7 @@ class IncomingSnapshot:
 
     def _write_or_commit_snapshot(self) -> None:
         """Write the buffered chunks, commit the snapshot, or wait for more data."""
-        self._cancel_stall_timeout()
+        self._stall_call.cancel()
         if self._busy or self._writer is None:
             return
         if self._responses:
@@ -171,10 +172,10 @@ class IncomingSnapshot:
                 self._on_write_failed, self._end_response
             )
         else:
-            self._stall_call = self._clock.callLater(
+            self._stall_call.start(
+                self._clock,
                 self._stall_seconds,
-                self._connection.drop,
-                "the snapshot transfer stalled",
+                lambda: self._connection.drop("the snapshot transfer stalled"),
             )
 
     def _on_written(
@@ -246,16 +247,11 @@ class IncomingSnapshot:
         self._connection.drop(f"cannot write the snapshot: {failure.getErrorMessage()}")
         self._release_snapshot_writer()
 
-    def _cancel_stall_timeout(self) -> None:
-        if self._stall_call is not None and self._stall_call.active():
-            self._stall_call.cancel()
-        self._stall_call = None
-
     def _release_snapshot_writer(self) -> None:
         if self._released:
             return
         self._released = True
-        self._cancel_stall_timeout()
+        self._stall_call.cancel()
         writer, self._writer = self._writer, None
         aborted = writer.abort() if writer is not None else succeed(None)
         aborted.addBoth(lambda _: self.idle.callback(None))

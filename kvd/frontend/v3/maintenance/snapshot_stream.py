@@ -46,7 +46,7 @@ class SnapshotStream(IncrementalResponseStream):
     _address: str
     _spool: Spool | None = attrs.field(default=None, init=False)
     _size: int = attrs.field(default=0, init=False)
-    # The timer that aborts a slow snapshot, or None if none is in progress.
+    # The timer that aborts a slow snapshot.
     _time_limit: OneShotTimer = attrs.field(factory=OneShotTimer, init=False)
 
     # The request is ignored, because SnapshotRequest has no fields.
