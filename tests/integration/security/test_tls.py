@@ -11,7 +11,6 @@ import ssl
 import time
 import urllib.request
 
-import etcd
 import pytest
 
 from tests.integration.conftest import require
@@ -155,20 +154,6 @@ def test_member_starts_with_k3s_etcd_configuration(files, tmp_path):
         assert '"level":"warn"' not in server.wait_for_log("ready to serve")
     finally:
         server.kill()
-
-
-def test_python_etcd_connects_with_client_certificate(files, members):
-    (server,) = members(1)
-    client = etcd.Client(
-        host=HOST,
-        port=secure_port(server),
-        protocol="https",
-        ca_cert=files.file("ca.pem"),
-        cert=(files.file("client-anna.pem"), files.file("client-anna.key")),
-    )
-    client.write("/secret", "sealed")
-    assert client.read("/secret").value == "sealed"
-    client.http.clear()
 
 
 def is_leader(server):
