@@ -21,7 +21,6 @@ the next ``Ready``. See ``docs/design/node.rst``.
 
 from __future__ import annotations
 
-import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
@@ -426,16 +425,17 @@ class Driver:
         """
         Load the newest durable snapshot, which must match ``meta``, into the store.
         """
-        read_ahead_bytes = self._context.settings.snapshot_read_ahead_bytes
-        if not await self._load_while_reading(meta, read_ahead_bytes):
-            await self._load_while_reading(meta, sys.maxsize)
+        scale = 1
+        while not await self._load_while_reading(meta, scale):
+            scale *= 8
 
-    async def _load_while_reading(self, meta: SnapshotMeta, ahead_bytes: int) -> bool:
+    async def _load_while_reading(self, meta: SnapshotMeta, scale: int) -> bool:
         """
         Decode the snapshot a little in each reactor iteration, and then install it.
 
-        A step of decoding cannot wait for the disk, so it starts only once
-        ``ahead_bytes``, or the rest of the file, are in memory.
+        A step of decoding cannot wait for the disk, so reading stays ahead of it, by
+        ``scale`` times a 32nd of the file or 4 MiB. That adds to the peak memory,
+        because the store cannot reuse what the disk thread has allocated.
 
         :returns: False if decoding failed before the whole file was read. Either a step
             needed more data, or the file is corrupt, which its last read reports.
@@ -447,6 +447,7 @@ class Driver:
                 f"the newest snapshot is at index {reader.meta.index}, expected index "
                 f"{meta.index}",
             )
+            ahead_bytes = scale * max(reader.size // 32, 4 * RESTORE_CHUNK_BYTES)
             chunks: deque[bytes] = deque()
             restoring = self._applier.prepare_restore(_drain_chunks(chunks))
             is_read = False

@@ -45,8 +45,6 @@ class NodeSettings:
     :ivar unarchived_log_bytes: replaces that limit while the backup archive lacks them.
     :ivar snapshot_write_bytes: the target size of one snapshot write. With 0, chunks
         are combined only as needed to keep up with the log.
-    :ivar snapshot_read_ahead_bytes: how far reading a snapshot stays ahead of decoding
-        it. A snapshot with a larger item is read in full first.
     :ivar catchup_entries: the number of entries before a snapshot that stay in memory
         for lagging followers.
     :ivar catchup_bytes: the size limit of those entries.
@@ -77,7 +75,6 @@ class NodeSettings:
     memory_log_bytes: int = 32 << 20
     unarchived_log_bytes: int = 256 << 20
     snapshot_write_bytes: int = 256 << 10
-    snapshot_read_ahead_bytes: int = 32 << 20
     catchup_entries: int = 5_000
     catchup_bytes: int = 8 << 20
     entry_cost_bytes: int = 2048

@@ -1137,15 +1137,14 @@ def test_snapshot_restore_yields_to_the_reactor():
 
 def restart_from_a_snapshot(monkeypatch, values):
     """
-    Restart a member that reads 200 kB ahead in chunks of 10 kB.
+    Restart a member that reads its snapshot in chunks of 10 kB.
 
     :returns: the member, and for each time that it opened its snapshot, the unread size
         at each step of decoding.
     """
     monkeypatch.setattr(driver, "RESTORE_CHUNK_BYTES", 10_000)
     monkeypatch.setattr(v2_snapshot, "_NODES_MAX", 4)
-    settings = {"snapshot_log_bytes": 1, "snapshot_read_ahead_bytes": 200_000}
-    cluster = FakeCluster(1, **settings).start()
+    cluster = FakeCluster(1, snapshot_log_bytes=1).start()
     one = cluster[1]
     for number, value in enumerate(values):
         cluster.result(put(one, f"/{number}", value))
@@ -1175,14 +1174,21 @@ def restart_from_a_snapshot(monkeypatch, values):
 def test_snapshot_is_decoded_while_it_is_read(monkeypatch):
     values = [f"{number:5000}" for number in range(200)]
     one, (unread,) = restart_from_a_snapshot(monkeypatch, values)
-    assert unread[0] > len(one.disk.snapshot[1]) - 250_000 > 0
+    assert unread[0] > 0.95 * len(one.disk.snapshot[1])
     assert [value_or_none(one, f"/{n}") for n in range(200)] == values
 
 
 def test_snapshot_with_an_item_above_the_read_ahead_is_read_in_full(monkeypatch):
-    one, (_, unread) = restart_from_a_snapshot(monkeypatch, ["x" * 500_000])
+    one, (_, _, unread) = restart_from_a_snapshot(monkeypatch, ["x" * 500_000])
     assert not any(unread)
     assert value_or_none(one, "/0") == "x" * 500_000
+
+
+def test_one_large_item_does_not_put_the_whole_snapshot_in_memory(monkeypatch):
+    values = ["x" * 150_000] + [f"{number:5000}" for number in range(200)]
+    one, (_, unread) = restart_from_a_snapshot(monkeypatch, values)
+    assert unread[0] > 0.7 * len(one.disk.snapshot[1])
+    assert [value_or_none(one, f"/{n}") for n in range(201)] == values
 
 
 def test_stopping_a_member_aborts_its_snapshot_restore():
