@@ -86,6 +86,8 @@ _STEP_ITEMS: Final = 256
 # change.
 _PARTS_MAX: Final = 2 * _STEP_ITEMS + 2
 _STEP_BYTES: Final = 1 << 20
+# Sorting thousands of longer keys with a common prefix would block the reactor.
+_BULK_KEY_BYTES_MAX: Final = 1024
 
 
 @attrs.define
@@ -301,8 +303,8 @@ class _HistoryLoader:
     """
     Rebuilds a store's change log, and the keys that it changes.
 
-    The history creates keys in any order, so a new key enters the store only when it is
-    changed again, or in key order at the end.
+    The history creates keys in any order, so a short new key enters the store only when
+    it is changed again, or in key order at the end.
     """
 
     def __init__(self, store: Store) -> None:
@@ -323,7 +325,7 @@ class _HistoryLoader:
                 changes_keys = True
             else:
                 key, modified, changes_keys = identify_record(change)
-                if changes_keys:
+                if changes_keys and len(key) <= _BULK_KEY_BYTES_MAX:
                     self._new_keys.put(key, change)
                 else:
                     store.put(key, change, self._current_record(key))

@@ -476,3 +476,16 @@ def test_history_in_random_key_order_is_restored_with_its_sizes(
         assert found == subject.range(b"\0", b"\0", revision=revision)[0]
     ours, theirs = subject.v3.reader.store, restored.v3.reader.store
     assert (theirs.size, theirs.live_size) == (ours.size, ours.live_size)
+
+
+def test_long_keys_are_not_sorted_in_bulk_during_a_restore(subject, monkeypatch):
+    keys, sorted_in_bulk = [b"a", b"b" * 2000, b"c"], []
+    for key in keys:
+        subject.put(key)
+    sort = sorted_map._sort_into_runs
+    monkeypatch.setattr(
+        sorted_map, "_sort_into_runs", lambda it: sorted_in_bulk.extend(it) or sort(it)
+    )
+    restored = subject.restored()
+    assert sorted_in_bulk == [b"a", b"c"]
+    assert restored.range(b"\0", b"\0")[0] == subject.range(b"\0", b"\0")[0]
