@@ -836,7 +836,7 @@ def test_follower_needs_one_snapshot_although_the_leader_takes_another(
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("count", "size", "needs_snapshot"),
-    [(0, 0, False), (1500, 1, True), (1, 3_000_000, True)],
+    [(0, 0, False), (2500, 1, True), (1, 3_000_000, True)],
 )
 def test_lagging_follower_gets_entries_from_the_wal_unless_a_snapshot_is_cheaper(
     large_cluster, count, size, needs_snapshot
