@@ -90,37 +90,46 @@ def linearizable(
     """
     todo = sorted(operations, key=lambda operation: operation.invoked)
     everything = sum(1 << i for i, op in enumerate(todo) if op.outcome is not None)
-    # Each item holds a bit mask of linearized operations, the resulting state, and the
-    # first remaining operation.
-    stack: list[tuple[int, Hashable, int]] = [(0, initial, 0)]
+    # Each item holds a bit mask of linearized operations, the resulting state, the
+    # first remaining operation, and the state without the last operation if that has an
+    # unknown outcome.
+    stack: list[tuple[int, Hashable, int, Hashable | None]] = [(0, initial, 0, None)]
     tried: set[tuple[int, Hashable]] = set()
     while stack:
-        done, state, first = stack.pop()
+        done, state, first, undone = stack.pop()
         if done & everything == everything:
             return True
         while done >> first & 1:
             first += 1
-        earliest = math.inf
-        choices: list[tuple[float, int]] = []
-        for i in range(first, len(todo)):
-            operation = todo[i]
-            if operation.invoked > earliest:
-                break
-            if not done >> i & 1:
-                choices.append((operation.returned, i))
-                earliest = min(earliest, operation.returned)
-        # Try the operation that returned earliest first, and unknown outcomes last.
-        for _, i in sorted(choices, reverse=True):
+        for i in _candidates(todo, done, first):
             following = step(state, todo[i])
-            if following is None:
+            is_unknown = todo[i].outcome is None
+            # An unknown operation may never happen, so use only those that matter.
+            if following is None or (is_unknown and following == state):
+                continue
+            if undone is not None and step(undone, todo[i]) == following:
                 continue
             place = (done | 1 << i, following)
             if place not in tried:
                 if len(tried) >= STATES_MAX:
                     raise TooManyOrders(f"no verdict after {STATES_MAX} states")
                 tried.add(place)
-                stack.append((*place, first))
+                stack.append((*place, first, state if is_unknown else None))
     return False
+
+
+def _candidates(todo: Sequence[Operation], done: int, first: int) -> list[int]:
+    """Return the operations that may come next, the most promising one last."""
+    earliest = math.inf
+    choices: list[tuple[float, int]] = []
+    for i in range(first, len(todo)):
+        operation = todo[i]
+        if operation.invoked > earliest:
+            break
+        if not done >> i & 1:
+            choices.append((operation.returned, i))
+            earliest = min(earliest, operation.returned)
+    return [i for _, i in sorted(choices, reverse=True)]
 
 
 def step_key(state: KeyState | str, operation: Operation) -> KeyState | str | None:

@@ -268,10 +268,16 @@ def test_linearizability_search_agrees_with_brute_force(history):
 
 
 def test_linearizability_search_raises_when_it_explores_too_many_states(monkeypatch):
-    monkeypatch.setattr(linearizability, "STATES_MAX", 50)
+    monkeypatch.setattr(linearizability, "STATES_MAX", 5)
     unknown = [op("set", i, math.inf, None, value=str(i)) for i in range(9)]
     with pytest.raises(linearizability.TooManyOrders):
         is_linearizable([*unknown, op("get", 100, 101, saw("never", 5))])
+
+
+@pytest.mark.parametrize(("seen", "verdict"), [("29", True), ("never", False)])
+def test_overwritten_writes_with_unknown_outcome_are_not_combined(seen, verdict):
+    unknown = [op("set", i, math.inf, None, value=str(i)) for i in range(30)]
+    assert is_linearizable([*unknown, op("get", 100, 101, saw(seen, 5))]) is verdict
 
 
 @pytest.mark.parametrize("count", [12])
