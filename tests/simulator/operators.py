@@ -137,7 +137,8 @@ class Operator:
 
         Half of the time, all members also lose power at that moment.
         """
-        found = self._expendable_voters()
+        voters = self._expendable_voters()
+        found = [run for run in voters if not _may_be_lost_unnoticed(run, voters)]
         if not found:
             return False
         machine = self._random.choice(found).machine
@@ -455,6 +456,19 @@ class Operator:
 def _has_data(run: CheckedRun) -> bool:
     """Return True once a member has applied an entry, which takes a joiner a while."""
     return run.ready and run.node.applied_index > 0
+
+
+def _may_be_lost_unnoticed(run: CheckedRun, voters: list[CheckedRun]) -> bool:
+    """
+    Return whether a peer counts an added member's vote, but has not seen it run.
+
+    That is the documented risk of ``join-as-voter`` (``docs/design/membership.rst``).
+    """
+    records = [other.cluster.member(run.member_id) for other in voters]
+    return not run.machine.initial_members and any(
+        record is not None and not (record.learner or record.has_run)
+        for record in records
+    )
 
 
 def _has_rejoined(run: CheckedRun) -> bool:
