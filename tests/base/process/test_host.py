@@ -140,7 +140,7 @@ def test_sigterm_stops_the_reactor_with_exit_status_0(exit_statuses):
     os.kill(os.getpid(), signal.SIGTERM)
     assert reactor.stops == 2
     assert exit_statuses == []
-    assert gc.get_threshold() == (5_000, 1, 30_000)
+    assert gc.get_threshold() == (5_000, 1, 60_000)
     assert sys.getswitchinterval() < 0.001
     gc.collect()
     assert sum(process.gc_pauses[2].counts) > 0
@@ -213,7 +213,7 @@ def test_process_setup_completes_before_an_unwritable_log_file_is_reported():
     process = Standalone(FakeReactor(), logs=logs)
     with pytest.raises(ConfigError, match="cannot write to /var/log/kvd: Permission"):
         process.prepare()
-    assert gc.get_threshold() == (5_000, 1, 30_000)
+    assert gc.get_threshold() == (5_000, 1, 60_000)
 
 
 @pytest.mark.usefixtures("restore_process")
