@@ -79,7 +79,8 @@ def test_release_checks_forbid_skips_but_optimize_the_native_build(tmp_path):
     extra = tmp_path / "extra.mk"
     extra.write_text("probe:\n\t@echo CI=$$CI level=$(KVD_OPTIMIZE)\n")
     variables = [
-        "TESTS=",
+        "EVERYTHING=",
+        "ENVIRONMENT=false",  # A test must not install anything.
         f"BIN={Path(sys.executable).parent}",
         "RELEASE_CHECKS=probe",
         f"VERSION={os.path.relpath(tmp_path, ROOT / 'build/release-checks')}",
