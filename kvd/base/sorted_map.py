@@ -345,7 +345,7 @@ class BulkSorter(Generic[K, V]):
         return self._buckets[bisect_right(self._starts, key)].pop(key, None)
 
     def drain(self) -> Iterator[tuple[list[K], list[V]]]:
-        """Yield the keys in order and their values, 1 to 1,024 at a time. Call last."""
+        """Yield the keys in order and their values, a run at a time. Call last."""
         while self._buckets:
             bucket = self._buckets.pop(0)
             for run in _sort_into_runs(bucket):
@@ -353,5 +353,7 @@ class BulkSorter(Generic[K, V]):
 
 
 def _sort_into_runs(bucket: dict[K, V]) -> list[list[K]]:
-    keys = sorted(bucket)
-    return [keys[at : at + _RUN_MAX] for at in range(0, len(keys), _RUN_MAX)]
+    # Leave space in each run. Otherwise, the next few inserts would split all runs at
+    # once, and the garbage collector would pause to scan the new lists.
+    keys, size = sorted(bucket), _RUN_MAX * 2 // 3
+    return [keys[at : at + size] for at in range(0, len(keys), size)]

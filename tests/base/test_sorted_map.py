@@ -128,4 +128,4 @@ def test_bulk_sorter_drains_the_remaining_keys_in_order(seed):
             model[key] = value
     runs = [list(zip(*run, strict=True)) for run in sorter.drain()]
     assert [item for run in runs for item in run] == sorted(model.items())
-    assert all(1 <= len(run) <= 3 for run in runs)
+    assert all(1 <= len(run) < 3 for run in runs), "no run is full"
