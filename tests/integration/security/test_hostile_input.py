@@ -11,6 +11,7 @@ import random
 import socket
 import time
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 
@@ -121,18 +122,20 @@ def test_idle_watchers_survive_a_connection_flood(member):
                 )
             except ConnectionResetError:  # The reset can arrive before connect returns.
                 rejected += 1
-        for item in flood:
-            try:
-                item.sendall(GET)
-                output = item.recv(4096)  # empty if closed without a 503
-                rejected += not output or output.startswith(b"HTTP/1.1 503")
-            except ConnectionError:
-                rejected += 1
-        # Close them only now, because a freed slot would go to a waiting connection.
-        for item in flood:
-            item.close()
+        # Only a silent flood spares the watches, so the member must accept all of it
+        # before the first request, and close it before the next connection.
+        for item in reversed(flood):
+            with item, item.makefile("rb") as stream:
+                try:
+                    item.sendall(GET)
+                    with suppress(OSError):  # It may have been reset.
+                        item.shutdown(socket.SHUT_WR)
+                    output = stream.read()  # empty if closed without a 503
+                except ConnectionError:
+                    output = b""
+            rejected += not output or output.startswith(b"HTTP/1.1 503")
         assert rejected >= 200
-        until(lambda: member.fetch("/v2/keys/w", "PUT", "value=now")[0] == 201)
+        assert member.fetch("/v2/keys/w", "PUT", "value=now")[0] == 201
         for item in watchers:
             response = item.recv(4096)
             assert b'"value":"now"' in response
