@@ -75,16 +75,16 @@ def _allowed_bytes(connection: object) -> int:
 
 @attrs.frozen
 class _Sample:
-    """The sizes of the member's heap, its ledger and its v3 store at one moment."""
+    """The sizes of the member's heap, its ledger and its stores at one moment."""
 
     heap_bytes: int
     ledger_bytes: int
     store_bytes: int
 
     def bytes_above(self, floor_bytes: int, final_store_bytes: int) -> int:
-        """Return the heap above a floor, less the history that was compacted later."""
-        compacted = max(0, self.store_bytes - final_store_bytes)
-        return self.heap_bytes - floor_bytes - compacted
+        """Return the heap above a floor, less the data that was dropped later."""
+        dropped = max(0, self.store_bytes - final_store_bytes)  # compacted or expired
+        return self.heap_bytes - floor_bytes - dropped
 
 
 @attrs.define
@@ -248,8 +248,8 @@ class Run:
         sockets = self._member.epoll.sockets.values()
         allowed = sum([item.kernel_bytes for item in sockets])
         allowed += sum(map(_allowed_bytes, self._member.parts.site.connections))
-        heap, store = self._member_heap_bytes() - allowed, self._member.parts.v3
-        self._samples.append(_Sample(heap, self._ledger.used_bytes, store.size))
+        heap = self._member_heap_bytes() - allowed
+        self._samples.append(_Sample(heap, self._ledger.used_bytes, self._data_bytes()))
 
     def _member_heap_bytes(self) -> int:
         """Return the memory in use, less that of the attacker's own open streams."""
@@ -273,7 +273,7 @@ class Run:
             self._run(400.0)
         gc.collect()
         floor = max(before, self._member_heap_bytes())
-        final_size = self._member.parts.v3.size
+        final_size = self._data_bytes()
         held = [sample.bytes_above(floor, final_size) for sample in self._samples]
         charged = [sample.ledger_bytes for sample in self._samples]
         retained = max([*held, 0])
@@ -300,13 +300,16 @@ class Run:
             error = "a closed connection still counts against connections-max"
         return Outcome(scores | crowd_scores, error, self._seconds)
 
+    def _data_bytes(self) -> int:
+        """Return the size of both stores, which the quota limits."""
+        return self._member.parts.v2.size + self._member.parts.v3.size
+
     def _stored_bytes(self) -> int:
         """Return a bound for the memory of the stores, log and disk."""
-        parts = self._member.parts
         return (
-            2 * (parts.v2.size + parts.v3.size)
+            2 * self._data_bytes()
             + self._wal_bytes() * _STORED_BYTES_PER_WAL_BYTE
-            + parts.node.last_index * _ENTRY_BYTES
+            + self._member.parts.node.last_index * _ENTRY_BYTES
         )
 
     def _wal_bytes(self) -> int:

@@ -109,6 +109,15 @@ def test_history_that_is_compacted_during_a_case_does_not_count_as_retained(tmp_
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+def test_keys_that_expire_during_a_case_do_not_count_as_retained(tmp_path):
+    key = text("e", 1 << 15) | {"unique": True}
+    v2 = {"api": "v2", "verb": "POST", "path": "", "query": {"ttl": 3}, "filler": "x"}
+    posts = request_step("v2", key=key, value=1, count=1500, **v2)
+    wait = {"do": "wait", "seconds": 10}
+    result = fuzz("--replay", save_steps(tmp_path / "expiry", [posts, wait]))
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
 def save_crowd(path: Path, **genes) -> Path:
     crowd = {"api": "grpc", "http2": False, "action": "watch", "size": 1 << 20}
     crowd |= {"addresses": 256, "streams": 1, "paused": 0, "slow": False}
