@@ -329,12 +329,13 @@ class ControlPlane:
         Fill the first member's table of forwarded request IDs, without changing a key.
 
         The table is bounded, but the workload would take over half an hour of
-        leadership to fill it. Until then, it grows like a leak.
+        leadership to fill it. Until then, it grows like a leak. Its dict grows one
+        last time when the IDs that have been evicted use up its spare slots.
         """
         await self.transfer_leadership(0)
         follower = self._members[1]
         write = partial(self._call_with_retries, follower, "KV/DeleteRange", key=b"0")
-        for _ in range(0, FORWARDED_IDS_MAX, WRITES):
+        for _ in range(0, 2 * FORWARDED_IDS_MAX, WRITES):
             await asyncio.gather(*(write() for _ in range(WRITES)))
 
     async def begin(self, tasks: asyncio.TaskGroup) -> None:
