@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from typing import Final
 
 import attrs
@@ -83,11 +83,16 @@ class FunctionService(Service):
 
     def startService(self) -> Deferred[object]:
         super().startService()
-        return maybeDeferred(self._start)
+        return maybeDeferred(self._start).addCallback(_run_if_coroutine)
 
     def stopService(self) -> Deferred[object]:
         super().stopService()
-        return maybeDeferred(self._stop)
+        return maybeDeferred(self._stop).addCallback(_run_if_coroutine)
+
+
+def _run_if_coroutine(result: object) -> object:
+    """Run a compiled coroutine, which ``maybeDeferred`` takes for a value."""
+    return Deferred.fromCoroutine(result) if isinstance(result, Coroutine) else result
 
 
 class AsyncService(Service):
