@@ -34,6 +34,9 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 if (os.environ.get("KVD_TESTED") == "compiled") != is_compiled():
     raise pytest.UsageError(f"tests found {kvd.base.value_class.__file__}")
 
+# make release-checks sets this for the compiler. kvd would warn of an unknown option.
+os.environ.pop("KVD_OPTIMIZE", None)
+
 # With KVD_SHARD=2/3, this is the second of three runs that share the test files.
 SHARD, SHARDS = map(int, os.environ.pop("KVD_SHARD", "1/1").split("/"))
 
