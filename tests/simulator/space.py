@@ -160,6 +160,11 @@ class SpaceClient(RandomClient):
         self._wait("a snapshot that frees a low disk", have_new_snapshots)
         self._cluster.heal()
         self._wait_for_free_disks(runs)
+        # The leader may have resigned just before it saw that its disk was free again.
+        self._wait(
+            "the end of a leadership transfer",
+            lambda: not any(run.node.is_transferring_leadership for run in runs),
+        )
 
     def _wait_for_free_disks(self, runs: list[CheckedRun]) -> None:
         guards = [run.node.disk_space for run in runs]
