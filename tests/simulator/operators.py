@@ -98,10 +98,11 @@ class Operator:
 
     def add_read_replica(self) -> None:
         """Add an ordinary learner, which only its option keeps from being promoted."""
+        if self.stopped:  # A machine added now would miss the final upgrade.
+            return
         leader = self._cluster.leader()
         if leader is None or leader.cluster.feature_level < READ_REPLICAS:
-            if not self.stopped:
-                self._cluster.virtual_time.after(RETRY_SECONDS, self.add_read_replica)
+            self._cluster.virtual_time.after(RETRY_SECONDS, self.add_read_replica)
             return
         member_id = self._cluster.free_id()
         machine = self._cluster.add_machine(member_id)
