@@ -82,7 +82,12 @@ class _Sample:
     store_bytes: int
 
     def bytes_above(self, floor_bytes: int, final_store_bytes: int) -> int:
-        """Return the heap above a floor, less the data that was dropped later."""
+        """
+        Return the heap above a floor, less the data that was dropped later.
+
+        The quota overstates the memory of very deep v2 paths, so a case that deletes
+        many of them can hide retained memory.
+        """
         dropped = max(0, self.store_bytes - final_store_bytes)  # compacted or expired
         return self.heap_bytes - floor_bytes - dropped
 
