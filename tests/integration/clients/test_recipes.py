@@ -73,6 +73,12 @@ def start_etcdctl(etcdctl_installed, server):
         process.communicate()
 
 
+async def wait_for_contenders(reactor, client, path, count):
+    """Wait until a lock or election has ``count`` contenders, including its holder."""
+    while (await client.range(prefix(f"{path}/"))).count < count:
+        await deferLater(reactor, 0.02)
+
+
 def test_lock_passes_to_next_waiter_on_release_or_expiry(server):
     async def work(reactor):
         first, second, third = (Client(reactor, [server.url]) for _ in range(3))
@@ -222,6 +228,8 @@ def test_election_observer_sees_each_leader_in_order(server):
         assert await observer.next() is None
         leading = await elections[0].campaign("ann")
         waiting = elections[1].campaign("bob")
+        # If ann resigned before bob's key exists, the observer would see no leader.
+        await wait_for_contenders(reactor, first, "/election", 2)
         assert (await observer.next()).name == "ann"
         assert (await elections[1].leader()).token == leading.token
         await leading.release()
@@ -233,12 +241,6 @@ def test_election_observer_sees_each_leader_in_order(server):
         await gatherResults([item.close() for item in (first, second)])
 
     react(work)
-
-
-async def wait_for_contenders(reactor, client, path, count):
-    """Wait until a lock or election has ``count`` contenders, including its holder."""
-    while (await client.range(prefix(f"{path}/"))).count < count:
-        await deferLater(reactor, 0.02)
 
 
 def test_lock_interoperates_with_etcdctl_lock(server, start_etcdctl):
