@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Iterable
+from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from itertools import count
 from pathlib import Path
@@ -111,16 +112,22 @@ class DocsRunner:
                 for line in lines:
                     self.start(line.command)
                 self.wait_ready()
-            case Commands(how="runs", lines=lines):
-                for line in lines:
-                    self.run(line).wait_for_documented_output()
-            case Commands(how="waits", lines=lines):
-                for line in lines:
-                    before = self._watches()
-                    running = self.run(line)
-                    until(lambda: self._watches() > before, running.output)
-            case Commands(lines=lines):
+            case Commands(how="typed", lines=lines):
                 self.type(lines)
+            case Commands(how=how, lines=lines):
+                for line in lines:
+                    self._run_until_started(line, how)
+
+    def _run_until_started(self, line: Line, how: str) -> None:
+        """Start a background command, and wait as its ``test`` comment says."""
+        if how == "runs":
+            self.run(line).wait_for_documented_output()
+        elif how == "begins":
+            self.run(line).wait_for_output(line.shown.splitlines()[0])
+        else:
+            before = self._watches()
+            running = self.run(line)
+            until(lambda: self._watches() > before, running.output)
 
     def type(self, lines: Iterable[Line]) -> None:
         """
@@ -185,26 +192,29 @@ class DocsRunner:
             )
         return BackgroundProcess(line, process, log)
 
-    def _watches(self) -> int:
-        """The number of watches so far, at all running members."""
-        found = 0
+    def _get_from_all(self, path: str) -> list[str]:
+        """GET a path from all running members that serve plain HTTP."""
+        bodies = []
         for port in CLIENTS:
             connection = HTTPConnection(
                 HOST, int(self.ports[port]), timeout=WAIT_TIMEOUT_SECONDS
             )
-            try:
-                connection.request("GET", "/metrics")
-                text = connection.getresponse().read().decode()
-            except (OSError, HTTPException):
-                continue
-            finally:
-                connection.close()
-            found += sum(int(float(item)) for item in _WATCHES.findall(text))
-        return found
+            with closing(connection), suppress(OSError, HTTPException):
+                connection.request("GET", path)
+                bodies.append(connection.getresponse().read().decode())
+        return bodies
+
+    def _watches(self) -> int:
+        """The number of watches so far, at all running members."""
+        metrics = "".join(self._get_from_all("/metrics"))
+        return sum(int(float(item)) for item in _WATCHES.findall(metrics))
 
     def wait_ready(self) -> None:
+        """Wait until all members serve, and each lists the others as started."""
         for running in self.servers:
             running.wait_for_output("ready to serve")
+        # Member lists are read locally. A health check is a linearizable read.
+        self._get_from_all("/health")
 
     def end(self, word: str, how: signal.Signals = signal.SIGINT) -> None:
         """
@@ -279,7 +289,7 @@ class Chapter:
         """Start the member in the next block, and wait until it is ready."""
         (line,) = self._next(word).lines
         running = self._reader.start(line.command)
-        running.wait_for_output("ready to serve")
+        self._reader.wait_ready()
         return running
 
     def _next(self, word: str) -> Commands:

@@ -9,6 +9,9 @@ saved as a file. Comments before a block give further instructions:
     Run each line in the background, and wait until all members are ready to serve.
 ``.. test: runs``
     Run each line in the background, and wait for the output shown.
+``.. test: begins``
+    Run each line in the background, and wait for the first line of its output. The
+    rest is checked later.
 ``.. test: waits``
     Run a watch in the background. Its output is checked later.
 ``.. test: file NAME``
@@ -173,7 +176,7 @@ def _pattern(line: str) -> str:
 
 @attrs.frozen
 class Commands:
-    """A console block. ``how`` is ``typed``, ``servers``, ``runs`` or ``waits``."""
+    """A console block. ``how`` is ``typed``, or the word of its ``test`` comment."""
 
     chapter: str
     how: str
@@ -290,7 +293,7 @@ def _all_steps(document: str) -> Iterator[Step]:
             elif word == "file":
                 file_name = argument
             else:
-                assert word in {"servers", "runs", "waits"}, f"{document}: {rest}"
+                assert word in {"servers", "runs", "begins", "waits"}, (document, rest)
                 how = word
         elif name := node.get("caption") or file_name:
             yield File(chapter, name, f"{node.astext()}\n")

@@ -27,7 +27,7 @@ EXAMPLES = [
     for item in _BLOCK.findall((ROOT / f"docs/python/{page}.rst").read_text())
 ]
 EXPECTED_OUTPUT = {
-    "KeyNotFound": "hello 60\n/greeting does not exist\n",
+    "KeyNotFound": "hello\n/greeting does not exist\n",
     "recursive=True": "set /jobs/2 mop\n",
     "Counter(": "1 11\n16\n16 is not added twice\n",
     "DoubleBarrier(": "same round: True\nboth have left\n",

@@ -17,13 +17,19 @@ def follow_runbook(
     )
     aside, use_archive, use_nightly, restore, take_over, add, put_back, salvage = rest
 
+    def check_health() -> None:
+        # Member lists are read locally. A linearizable read makes a member catch up.
+        for host in ("kvd1", "kvd2", "kvd3"):
+            one.type([Line(f"KVCTL_ENDPOINTS=https://{host}:2379 kvctl get /absent")])
+        one.do(healthy)
+
     def rebuild() -> None:
         if has_archive:
             one.do(take_over)
         one.do(add)
         two.do(join)
         three.do(join)
-        one.do(healthy)
+        check_health()
 
     one.do(client)
     one.follow(steps("docs/operations/installation.rst", "Creating users"))
@@ -37,7 +43,7 @@ def follow_runbook(
     three.type([Line(_LOSE_HOST)])
     one.do(replace)
     three.do(join)
-    one.do(healthy)
+    check_health()
     for host in (two, three):
         host.type([Line(_LOSE_HOST)])
     one.do(alone)
