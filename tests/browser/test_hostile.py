@@ -104,8 +104,8 @@ def test_keys_with_special_characters_in_their_names_are_listed_with_working_lin
         shown = page.locator("main#keys .lines")
         expect(shown).to_have_text(re.compile(f"{root} value"))
         page.wait_for_function(
-            "known => "
-            "!known.includes(document.querySelector('#keys .lines').innerText)",
+            "known => { const lines = document.querySelector('#keys .lines'); "
+            "return lines && !known.includes(lines.innerText) }",
             arg=list(values),
         )
         values.add(shown.inner_text())

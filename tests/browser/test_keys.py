@@ -282,6 +282,8 @@ class TestChanges:
         opened, shown = open_key("/edited")
         opened.may_write = True
         allow_changes(opened.page)
+        # The shortcut is bound only once the key has been loaded.
+        expect(shown.get_by_role("button", name="Edit")).to_be_visible()
         opened.page.keyboard.press("e")
         shown.get_by_label("Value").fill("one\nthree\n")
         assert not opened.accessibility()

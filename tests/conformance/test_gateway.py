@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from itertools import count
 
 import attrs
 import pytest
@@ -35,15 +36,23 @@ class Row:
 
     :ivar steps: each has a path under ``/v3/``, a body, and optional header lines.
     :ivar deviation: why kvd deliberately differs from etcd here, or an empty string.
+    :ivar open_after: the number of chunks after which the row's streams stay open, or
+        None if they end.
     """
 
     name: str
     steps: tuple[tuple[str, ...], ...]
     deviation: str = ""
+    open_after: int | None = None
 
 
-def row(name: str, *steps: tuple[str, ...], deviation: str = "") -> Row:
-    return Row(name, steps, deviation)
+def row(
+    name: str,
+    *steps: tuple[str, ...],
+    deviation: str = "",
+    open_after: int | None = None,
+) -> Row:
+    return Row(name, steps, deviation, open_after)
 
 
 def invalid_request(body: str) -> tuple[str, str]:
@@ -181,6 +190,7 @@ ROWS = [
         (WATCH, f'{{"create_request":{{{KEY}}}}}{{'),
         (WATCH, f'{{"create_request":{{{KEY},"filters":["NOPUT"]}}}}junk'),
         (WATCH, '{"create_request":{"key":"Yg==","range_end":"YQ=="}}'),
+        open_after=1,
     ),
     row(
         "several watchers share a stream",
@@ -191,6 +201,7 @@ ROWS = [
                 '{"cancel_request":{"watch_id":1}} {"cancel_request":{"watch_id":"7"}}'
             ),
         ),
+        open_after=3,
     ),
     row(
         "a watch replays history",
@@ -201,6 +212,7 @@ ROWS = [
             WATCH,
             '{"create_request":{"key":"aA==","start_revision":"1","prev_kv":true}}',
         ),
+        open_after=2,
     ),
     row(
         "a deadline ends a call",
@@ -225,6 +237,7 @@ ROWS = [
         ("election/proclaim", '{"leader":{"key":"ZQ==","rev":"5"}}'),
         ("election/resign", '{"leader":{"key":"ZQ==","rev":"5"}}'),
         ("election/resign", "{}"),
+        open_after=1,
     ),
     row(
         "members",
@@ -262,7 +275,14 @@ class Member:
     def __init__(self, port: int) -> None:
         self._port = port
 
-    def fetch(self, path: str, body: str, *fields: str, method: str = "POST") -> str:
+    def fetch(
+        self,
+        path: str,
+        body: str,
+        *fields: str,
+        method: str = "POST",
+        open_after: int | None = None,
+    ) -> str:
         """Send a request, and return the status, gateway headers and body as text."""
         data = body.encode()
         head = "".join(f"{field}\r\n" for field in fields)
@@ -275,7 +295,7 @@ class Member:
         try:
             response = connection.read_head()
             if response.header("Transfer-Encoding") == "chunked":
-                lines = list(_chunks(connection))
+                lines = list(_chunks(connection, open_after))
             else:
                 lines = [connection.read_body(response).body]
         except Exception as error:
@@ -294,11 +314,12 @@ class Member:
         return f"{status} {kinds} {shown}"
 
 
-def _chunks(connection: Connection) -> Iterator[bytes]:
-    """Yield the chunks of a body until it ends or goes idle."""
-    while True:
+def _chunks(connection: Connection, open_after: int | None) -> Iterator[bytes]:
+    """Yield a body's chunks until it ends, or is idle after ``open_after`` of them."""
+    for received in count():
+        is_due = open_after is None or received < open_after
         try:
-            chunk = connection.read_chunk(_QUIET_SECONDS)
+            chunk = connection.read_chunk(None if is_due else _QUIET_SECONDS)
         except ResponseTimeout:
             yield b"<open>"
             return
@@ -318,7 +339,10 @@ def members(lone_servers) -> list[Member]:
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
 def test_gateway_responses_match_etcd(members, row):
     for path, *rest in row.steps:
-        etcd, kvd = [member.fetch(f"/v3/{path}", *rest) for member in members]
+        etcd, kvd = [
+            member.fetch(f"/v3/{path}", *rest, open_after=row.open_after)
+            for member in members
+        ]
         if row.deviation and SUBJECT is Implementation.KVD:
             assert etcd != kvd, f"the deliberate deviation is gone: {row.deviation}"
         else:

@@ -161,12 +161,16 @@ def test_counters_increase_as_in_etcd(pair, counted) -> None:
 def test_watcher_gauge_counts_pending_watches(pair) -> None:
     prefix = f"/v2/keys{pair.fresh_prefix()}"
     watchers = "etcd_debugging_store_watchers"
+
+    def counts() -> list[float]:
+        return [scrape_metrics(side.port).values(watchers)[()] for side in pair.sides]
+
+    until(lambda: counts() == [0, 0], "the end of earlier watches")
     try:
         for step in (f"w> GET {prefix}/f?wait=true", f"v> GET {prefix}?wait=true"):
             for side in pair.sides:
                 side.step(step)
-        counts = [scrape_metrics(side.port).values(watchers)[()] for side in pair.sides]
-        assert counts == [2, 2]
+        assert counts() == [2, 2]
     finally:
         pair.close()
 

@@ -15,6 +15,7 @@ from tests.conformance.programs import (
     require_etcdctl,
     shared_part,
 )
+from tests.support.polling import until
 from tests.support.servers import Server
 
 pytestmark = pytest.mark.oracle
@@ -53,6 +54,11 @@ class Operator:
             self.ids[word] = member["id"]
             self.ids[f"{word} name"] = server.name
             self.ids[f"{word} url"] = member["peerURLs"][0]
+
+    def members_agree(self) -> bool:
+        """Return True if all running members have the same member list."""
+        running = [server for server in self.servers if server.running]
+        return len({server.fetch("/v2/members")[2] for server in running}) == 1
 
     def type(self, command: str, program: Program) -> tuple[int, list[str]]:
         """Run a command, and return its exit status and its lines in a stable order."""
@@ -168,6 +174,8 @@ def compare(operators: list[Operator], commands: list[tuple[str, int]]) -> None:
                     assert output == reported, (name, command)
                 assert output[0] == status, (name, command)
             if command.startswith("member") and status == 0:
+                for operator in operators:
+                    until(operator.members_agree, "the same member list everywhere")
                 time.sleep(0.1)  # etcd drops a change that follows too soon
 
 

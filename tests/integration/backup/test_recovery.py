@@ -19,7 +19,7 @@ from kvd.cli.kvctl.streams import Streams
 from kvd.testing.servers import FORM
 from tests.support.docs_runner import Chapter, DocsRunner, needs_clients
 from tests.support.pages import Line
-from tests.support.polling import WAIT_TIMEOUT_SECONDS
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import HOST
 
 FORCE = "force-new-cluster: "
@@ -77,6 +77,11 @@ class Writer:
                 continue
             if status == 201:
                 self.acknowledged.append(str(number))
+
+    def wait_for(self, writes):
+        """Wait until this many more writes have been acknowledged."""
+        total = len(self.acknowledged) + writes
+        until(lambda: len(self.acknowledged) >= total, "acknowledged writes")
 
     def stop(self):
         self.stopping = True
@@ -176,8 +181,7 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     assert put("22379", "/v2/keys/soon", "PUT", "value=1&ttl=3600")[0] == 201
     # Back up a running member.
     writer = Writer(operator, "12379")
-    while len(writer.acknowledged) < 50:
-        time.sleep(0.01)
+    writer.wait_for(50)
     before = list(writer.acknowledged)
     run(operator, "kvd backup --data-dir etcd-1.kvd --backup-dir monday")
     writer.stop()
@@ -226,9 +230,12 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
 
     # Lose two of three members. The last acknowledged writes must survive.
     writer = Writer(operator, "12379")
-    while len(writer.acknowledged) < 50:
-        time.sleep(0.01)
-    for member in (second, third, first):
+    writer.wait_for(50)
+    operator.end_one(second, signal.SIGKILL)
+    # The two others could commit writes that the first has not fsynced. From now on,
+    # every commit needs the first member's disk.
+    writer.wait_for(2)
+    for member in (third, first):
         operator.end_one(member, signal.SIGKILL)
     writer.stop()
     (operator.directory / "etcd-2.kvd").rename(operator.directory / "ghost.kvd")

@@ -215,6 +215,7 @@ def test_counter_and_barriers_work_with_two_clients(server):
             await leaving
             assert not early.called
             early.addErrback(lambda _: None).cancel()
+            await meeting[0].withdrawn()
         await gatherResults([item.close() for item in (first, second)])
 
     react(work)

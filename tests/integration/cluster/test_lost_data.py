@@ -65,7 +65,7 @@ def cluster_with_lost_replica(make_cluster) -> list[Server]:
     first, second, third = servers
     second.kill()
     until(
-        lambda: first.fetch("/v2/keys/precious", "PUT", "value=1")[0] == 201,
+        lambda: first.fetch("/v2/keys/precious", "PUT", "value=1")[0] in {200, 201},
         first.log_tail,
     )
     third.kill()

@@ -158,6 +158,8 @@ def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
     )
     run_proxy(started, proxy, 3)
     assert put(proxy, "/a", 1) == 201
+    for item in servers:
+        assert item.fetch("/v2/keys/a?quorum=true")[0] == 200
     # Kill the member that serves the watch, which breaks the client's connection.
     stream = open_watch(proxy, "/v2/keys/a?wait=true&stream=true")
     assert put(proxy, "/a", 2) == 200
@@ -170,7 +172,8 @@ def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
         assert proxy.fetch("/v2/keys/a")[0] == 200
     # Writes fail only during an election.
     until(lambda: put(proxy, "/b", 2) in {200, 201}, proxy.log_tail)
-    index = json.loads(proxy.fetch("/v2/keys/b")[2])["node"]["modifiedIndex"]
+    written = json.loads(proxy.fetch("/v2/keys/b?quorum=true")[2])
+    index = written["node"]["modifiedIndex"]
     again = open_watch(proxy, f"/v2/keys/b?wait=true&waitIndex={index}")
     assert value_of(again.read_chunk()) == "2"
     log = proxy.final_log()

@@ -171,8 +171,7 @@ class Clients:
 
 def kill_leader(servers, rng):
     """Kill the leader, and start it again after a while."""
-    until(servers[0].leader_name, "there is a leader")
-    name = servers[0].leader_name()
+    name = until(servers[0].leader_name, "there is a leader")
     (leader,) = [server for server in servers if server.name == name]
     leader.kill()
     time.sleep(rng.uniform(1, 2))

@@ -182,6 +182,7 @@ def test_top_and_check_work_with_members_down(three):
     away = three[2]
     away.kill()
     try:
+        until(lambda: all(it.healthy() for it in three[:2]), "a leader of the rest")
         assert cells(three)["m3"]["STATE"] == "unreachable"
         findings = check_findings(three)
         assert levels(findings, "quorum") == levels(findings, "health") == {"warning"}
@@ -346,7 +347,7 @@ def test_import_keeps_existing_keys_unless_overwrite_is_given(servers, tmp_path)
     assert "line 3: /tree/b/c already exists with different content" in result.err
     done = run_ok(servers, "import", "--skip", file).out
     assert done == "7 unchanged, 1 skipped; 8 in the file\n"
-    assert run_ok(servers, "get", "/tree/b/c").out == "mine\n"
+    assert run_ok(servers, "get", "-q", "/tree/b/c").out == "mine\n"
     done = run_ok(servers, "import", "--overwrite", file).out
     assert done == "1 replaced, 7 unchanged; 8 in the file\n"
     # The exported directory has a TTL, but the existing one does not.

@@ -166,19 +166,19 @@ def startup_results(tmp_path_factory):
         etcd = [] if missing_tools("etcd") else ["etcd"]
         places = {}
         for row in ROWS:
-            free, other = free_ports(2)
-            places[row.name] = place = {
-                "dir": directory,
-                "taken": taken,
-                "free": free,
-                "ports": f"--listen-peer-urls http://127.0.0.1:{free} "
-                f"--listen-client-urls http://127.0.0.1:{other} "
-                f"--advertise-client-urls http://127.0.0.1:{other}",
-            }
             for command in (KVD, *((name,) for name in etcd if row.etcd)):
                 is_etcd = command[0] == "etcd"
-                # kvd and etcd cannot share a data directory.
+                # kvd and etcd run at once, so they share no port or data directory.
+                free, other = free_ports(2)
                 data = directory / ("etcd" if is_etcd else "kvd")
+                places[row.name, is_etcd] = place = {
+                    "dir": directory,
+                    "taken": taken,
+                    "free": free,
+                    "ports": f"--listen-peer-urls http://127.0.0.1:{free} "
+                    f"--listen-client-urls http://127.0.0.1:{other} "
+                    f"--advertise-client-urls http://127.0.0.1:{other}",
+                }
                 arguments = row.flags.format(**place, data=data).split()
                 running[row.name, is_etcd] = subprocess.Popen(
                     [*command, *arguments],
@@ -213,7 +213,7 @@ def test_common_startup_mistake_prints_one_line_that_says_how_to_fix_it(
     lines = [line for line in text.splitlines() if any(mark in line for mark in marks)]
     assert len(lines) == 1, text
     for words in (row.line, row.fix):
-        assert words.format(**places[row.name]) in lines[0]
+        assert words.format(**places[row.name, False]) in lines[0]
     if (row.name, True) in results:
         status, text = results[row.name, True]
         assert status == row.status, text
