@@ -197,6 +197,8 @@ def test_lock_and_watch_survive_the_failover_of_an_embedded_leader(tmp_path):
         await first.call("auth/enable", {})
         with pytest.raises(ClientError, match="user name is empty"):
             await v3_client(leader, user=None).get("/a")
+        # Until its member has applied the change, a client's writes carry no user.
+        await second.get("/a")
         waiting = Lock(second, "/lock").acquire()
         watch = second.watch("/a", after=await first.put("/a", "before"))
         change = watch.next()
