@@ -7,7 +7,7 @@ import pytest
 from kvd.store.protobuf import messages as pb
 
 from .v3_requests import compact, delete, get, put, txn
-from .v3_sides import ExpectResponses, Row, WatchSend
+from .v3_sides import ExpectEventFor, ExpectResponses, Row, WatchSend
 
 pytestmark = pytest.mark.oracle
 
@@ -173,7 +173,9 @@ ROWS = [
             put("b"),
             compact(at + 2, physical=True),
             watch("a", start_revision=at + 2),
-            ExpectResponses(2),
+            ONE,
+            put("a", "2"),
+            ExpectEventFor(b"a"),
         ],
         deviation="etcd before 3.4.34 loses it",
     ),

@@ -210,7 +210,7 @@ class DocsRunner:
         return sum(int(float(item)) for item in _WATCHES.findall(metrics))
 
     def wait_ready(self) -> None:
-        """Wait until all members serve, and each lists the others as started."""
+        """Wait until all members serve, and those on plain HTTP have caught up."""
         for running in self.servers:
             running.wait_for_output("ready to serve")
         # Member lists are read locally. A health check is a linearizable read.
