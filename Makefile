@@ -23,7 +23,7 @@ PYTEST := $(BIN)/python -m pytest
 # The tests in tests/long may take any time, and so may these (tests/support/hangs.py).
 large-move lock-contention picture: export KVD_HANG_SECONDS := 0
 # The number of test processes. Suites that mostly wait for elections and timeouts use
-# more.
+# more, but at most four, which is the number of port ranges in kvd/testing/servers.py.
 WORKERS ?= 2
 WAITING_WORKERS ?= 4
 # Tests of one file share members.

@@ -20,7 +20,7 @@ from tests.support.servers import Server
 
 pytestmark = pytest.mark.oracle
 
-ELECTION_MS = 500
+ELECTION_MS = 1500  # an election during a command would change its output
 NEW = "http://127.0.0.1:9"  # nothing listens here
 _ID = re.compile(r"(?<![0-9a-f])[0-9a-f]{12,16}(?![0-9a-f])")
 # etcdctl tries the endpoints in random order.
@@ -184,6 +184,11 @@ def test_member_and_health_commands_print_the_same_as_etcdctl(operators) -> None
     for commands, place in ((DEGRADED, 2), (UNAVAILABLE, 0), (NOBODY, 1)):
         for operator in operators:
             operator.servers[place].kill()
+        if commands is DEGRADED:
+            # Leadership may have moved to the killed member.
+            for operator in operators:
+                for server in operator.servers[:2]:
+                    until(server.healthy, server.log_tail)
         if commands is UNAVAILABLE:
             for operator in operators:
                 operator.servers[1].wait_until_leaderless()
