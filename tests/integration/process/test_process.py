@@ -163,8 +163,12 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
         thread.start()
     time.sleep(1)
     assert leader.stop() == 0
-    # The third member may not have heard from the new leader yet.
-    assert any(item.leader_name() == item.name for item in others), "no transfer"
+    successors = [item for item in others if item.leader_name() == item.name]
+    assert successors, "leadership was transferred"
+    until(
+        lambda: {item.leader_name() for item in others} == {successors[0].name},
+        "both survivors to name the new leader",
+    )
 
     def are_written_to() -> bool:
         taken = [name for name, _, status in results if status == 201]
@@ -346,7 +350,7 @@ def test_connection_flood_leaves_file_descriptors_for_the_wal(started, tmp_path)
 
 
 class ServerWithFewDescriptors(Server):
-    """A member whose descriptor limit is 256 before it can read the limit."""
+    """A member that starts with a limit of 256 file descriptors."""
 
     def _command(self, file: Path) -> list[str]:
         return ["prlimit", "--nofile=256:256", *super()._command(file)]
