@@ -30,15 +30,15 @@ settings.load_profile("no-deadline")
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# The Makefile sets KVD_TESTED to "compiled" when it tests the native build.
-if (os.environ.get("KVD_TESTED") == "compiled") != is_compiled():
+# The Makefile sets TEST_BUILD to "compiled" when it tests the native build.
+if (os.environ.get("TEST_BUILD") == "compiled") != is_compiled():
     raise pytest.UsageError(f"tests found {kvd.base.value_class.__file__}")
 
 # make release-checks sets this for the compiler. kvd would warn of an unknown option.
 os.environ.pop("KVD_OPTIMIZE", None)
 
-# With KVD_SHARD=2/3, this is the second of three runs that share the test files.
-SHARD, SHARDS = map(int, os.environ.pop("KVD_SHARD", "1/1").split("/"))
+# With TEST_SHARD=2/3, this is the second of three runs that share the test files.
+SHARD, SHARDS = map(int, os.environ.pop("TEST_SHARD", "1/1").split("/"))
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -24,7 +24,7 @@ from tests.browser.palette import with_palette
 from tests.support.servers import Server
 
 PICTURE = Path(__file__).parents[2] / "docs/operations/web-ui.png"
-REWRITE = os.environ.get("KVD_REWRITE") == "1"
+REWRITE = os.environ.get("TEST_REWRITE") == "1"
 SECONDS = 240 if REWRITE else 2
 LEADER_FAILS_AT, LEADER_IS_BACK_AT = 90, 130
 BYTES_MAX = 150_000

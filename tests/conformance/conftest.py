@@ -1,7 +1,7 @@
 """
 Fixtures that run kvd next to a real etcd 3.4 for the conformance tables.
 
-``KVD_CONFORMANCE_SUBJECT=etcd`` replaces kvd with a second etcd. No difference is
+``TEST_CONFORMANCE_SUBJECT=etcd`` replaces kvd with a second etcd. No difference is
 allowed then, which tests the comparison itself.
 """
 
@@ -28,7 +28,7 @@ from tests.support.servers import (
 from .v3_sides import Row as V3Row
 from .v3_sides import V3Pair
 
-SUBJECT = Implementation(os.environ.get("KVD_CONFORMANCE_SUBJECT", "kvd"))
+SUBJECT = Implementation(os.environ.get("TEST_CONFORMANCE_SUBJECT", "kvd"))
 ALIKE = {"cors": "*"}
 """Options whose defaults differ on purpose. ``test_origins`` tests the difference."""
 STEADY = {"election-timeout": 5000}

@@ -4,4 +4,4 @@ from __future__ import annotations
 
 import os
 
-EXAMPLES = int(os.environ.get("KVD_CONFORMANCE_EXAMPLES", "30"))
+EXAMPLES = int(os.environ.get("TEST_CONFORMANCE_EXAMPLES", "30"))

@@ -18,7 +18,7 @@ from tests.conformance.side_by_side import ComparedServer, ServerPair
 from .conftest import check
 
 # Use fewer examples, because etcd runs bcrypt for each request with a password.
-EXAMPLES = max(5, int(os.environ.get("KVD_CONFORMANCE_EXAMPLES", "30")) // 10)
+EXAMPLES = max(5, int(os.environ.get("TEST_CONFORMANCE_EXAMPLES", "30")) // 10)
 ROLES = "/v2/auth/roles"
 
 

@@ -1,7 +1,7 @@
 """
 Compares random sequences of v2 requests with etcd, step by step.
 
-``KVD_CONFORMANCE_EXAMPLES`` sets the number of sequences (default 30). Hypothesis
+``TEST_CONFORMANCE_EXAMPLES`` sets the number of sequences (default 30). Hypothesis
 shrinks a failure to the shortest sequence, which can be pasted into a table.
 """
 

@@ -22,7 +22,7 @@ from tests.conformance.v3_leases_helpers import (
 from tests.support.polling import until
 
 pytestmark = pytest.mark.oracle
-EXAMPLES = int(os.environ.get("KVD_CONFORMANCE_EXAMPLES", "30"))
+EXAMPLES = int(os.environ.get("TEST_CONFORMANCE_EXAMPLES", "30"))
 
 MOST = 2**63 - 1
 

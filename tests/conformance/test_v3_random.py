@@ -1,7 +1,7 @@
 """
 Compares random sequences of v3 requests, and the final HashKV, with etcd.
 
-``KVD_CONFORMANCE_EXAMPLES`` sets the number of sequences. Hypothesis shrinks failures.
+``TEST_CONFORMANCE_EXAMPLES`` sets the number of sequences. Hypothesis shrinks failures.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .v3_sides import EVERYTHING, ExpectEventFor, ExpectResponses, WatchSend
 
 pytestmark = [pytest.mark.oracle, pytest.mark.slow]
 
-EXAMPLES = int(os.environ.get("KVD_CONFORMANCE_EXAMPLES", "30"))
+EXAMPLES = int(os.environ.get("TEST_CONFORMANCE_EXAMPLES", "30"))
 
 KEYS = [b"a", b"a\0", b"ab", b"b", b"b\xff", b"c", b"d", b"da", b"e", b"f", b"\xff\xff"]
 keys = st.sampled_from(KEYS)

@@ -1,7 +1,7 @@
 """
 Fixtures that run real server and client processes, and clean them up.
 
-Set ``KVD_INTEGRATION_SUBJECT=etcd`` to run the tests that are not kvd-specific against
+Set ``TEST_INTEGRATION_SUBJECT=etcd`` to run the tests that are not kvd-specific against
 etcd, which validates their expectations.
 """
 
@@ -26,7 +26,7 @@ from tests.support.servers import (
     start_all,
 )
 
-SUBJECT = Implementation(os.environ.get("KVD_INTEGRATION_SUBJECT", "kvd"))
+SUBJECT = Implementation(os.environ.get("TEST_INTEGRATION_SUBJECT", "kvd"))
 COMMAND_SECONDS = 120
 
 

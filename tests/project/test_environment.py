@@ -159,7 +159,7 @@ def test_make_installs_only_what_a_target_needs(tmp_path, target, extras):
 @pytest.mark.parametrize(("workers", "shards"), [(0, "1/1"), (2, "1/2 2/2")])
 def test_make_unit_runs_every_shard(workers, shards):
     command = ["make", "--old-file=.venv/test.stamp", "unit", f"WORKERS={workers}"]
-    command.append("PYTEST=sh -c 'echo $$KVD_SHARD'")
+    command.append("PYTEST=sh -c 'echo $$TEST_SHARD'")
     environ = {"PATH": os.environ["PATH"]}  # without the flags of an outer make
     output = subprocess.check_output(command, cwd=ROOT, env=environ, text=True)
     assert sorted(output.split()) == shards.split()

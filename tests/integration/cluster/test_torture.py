@@ -12,8 +12,8 @@ from tests.integration.cluster.torture import (
     find_violations,
 )
 
-SECONDS = float(os.environ.get("KVD_TORTURE_SECONDS", "20"))
-SEED = int(os.environ.get("KVD_TORTURE_SEED", random.randrange(1 << 32)))
+SECONDS = float(os.environ.get("TEST_TORTURE_SECONDS", "20"))
+SEED = int(os.environ.get("TEST_TORTURE_SEED", random.randrange(1 << 32)))
 
 
 @pytest.mark.slow
@@ -29,7 +29,7 @@ def test_acknowledged_writes_survive_member_kills_and_freezes(make_cluster):
     )
     torture = Torture(servers, seed=SEED, seconds=SECONDS)
     history = torture.run()
-    again = f"KVD_TORTURE_SEED={SEED} KVD_TORTURE_SECONDS={SECONDS:g}"
+    again = f"TEST_TORTURE_SEED={SEED} TEST_TORTURE_SECONDS={SECONDS:g}"
     trees = converged_trees(servers)
     index, leaves = trees[0]
     for server, (other_index, other) in zip(servers, trees, strict=True):

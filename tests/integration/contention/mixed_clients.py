@@ -3,7 +3,7 @@ The blocking, asyncio and Twisted clients, ``kvctl lock`` and ``etcdctl lock`` c
 for one lock, while leaders are killed.
 
 ``make lock-contention`` runs this against kvd and etcd. Set
-``KVD_CONTENTION_OLD_PYTHON`` to add the clients of an earlier release.
+``TEST_CONTENTION_OLD_PYTHON`` to add the clients of an earlier release.
 """
 
 from __future__ import annotations

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 import random
 
-SECONDS = float(os.environ.get("KVD_CONTENTION_SECONDS", "12"))
-SEED = int(os.environ.get("KVD_CONTENTION_SEED", random.randrange(1 << 32)))
-REPRODUCE = f"KVD_CONTENTION_SEED={SEED} KVD_CONTENTION_SECONDS={SECONDS:g}"
+SECONDS = float(os.environ.get("TEST_CONTENTION_SECONDS", "12"))
+SEED = int(os.environ.get("TEST_CONTENTION_SEED", random.randrange(1 << 32)))
+REPRODUCE = f"TEST_CONTENTION_SEED={SEED} TEST_CONTENTION_SECONDS={SECONDS:g}"
 HERE = "tests.integration.contention"
 
 

@@ -1,7 +1,7 @@
 """
 Worker roles for the semaphore and the read-write lock, with each kind of client.
 
-``KVD_CONTENTION_CLIENT`` selects the kind.
+``TEST_CONTENTION_CLIENT`` selects the kind.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ async def contend(work: RoleContext, kind: str) -> None:
                         for _ in steps(work, kind, held):
                             await asyncio.sleep(STEP_SECONDS)
 
-    match os.environ.get("KVD_CONTENTION_CLIENT", "twisted"):
+    match os.environ.get("TEST_CONTENTION_CLIENT", "twisted"):
         case "sync":
             await deferToThread(with_sync)
         case "aio":

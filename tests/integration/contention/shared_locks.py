@@ -40,7 +40,7 @@ def members(request, tmp_path_factory):
 
 @pytest.mark.parametrize("client", CLIENTS)
 def test_shared_locks_keep_their_guarantees(members, tmp_path, monkeypatch, client):
-    monkeypatch.setenv("KVD_CONTENTION_CLIENT", client)
+    monkeypatch.setenv("TEST_CONTENTION_CLIENT", client)
     record = run_workers(members, tmp_path, ROLES, SECONDS)
     assert record.broken() == []
     assert check_semaphore(record, SLOTS) + check_read_write_lock(record) == [], (

@@ -1,8 +1,8 @@
 """
 Checks the recipes' guarantees with contending processes under fault injection.
 
-Set ``KVD_CONTENTION_SEED`` to repeat a run, and ``KVD_CONTENTION_SECONDS`` to lengthen
-it. ``KVD_CONTENTION_OLD_PYTHON`` runs half of the workers with an earlier release.
+Set ``TEST_CONTENTION_SEED`` to repeat a run, and ``TEST_CONTENTION_SECONDS`` to extend
+it. ``TEST_CONTENTION_OLD_PYTHON`` runs half of the workers with an earlier release.
 """
 
 from __future__ import annotations

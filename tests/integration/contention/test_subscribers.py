@@ -2,7 +2,7 @@
 Checks the registry, topic and configuration recipes under fault injection.
 
 Every subscriber must converge on the correct state, and never see a wrong one. Set
-``KVD_CONTENTION_SEED`` to repeat a run, and ``KVD_CONTENTION_SECONDS`` to lengthen it.
+``TEST_CONTENTION_SEED`` to repeat a run, and ``TEST_CONTENTION_SECONDS`` to extend it.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from tests.support.docs_runner import ROOT
 
 PROGRAM = "tests.integration.contention.program"
 END_SECONDS = 60.0
-OLD_PYTHON = os.environ.get("KVD_CONTENTION_OLD_PYTHON")
+OLD_PYTHON = os.environ.get("TEST_CONTENTION_OLD_PYTHON")
 """An interpreter with an earlier release of kvd, which then runs some contenders."""
 
 

@@ -29,7 +29,7 @@ from tests.support.writers import Writer, fill, revisions, stored_keys
 pytestmark = pytest.mark.slow
 
 KVCTL = [sys.executable, "-m", "kvd.cli.kvctl", "--no-sync"]
-KEYS = int(os.environ.get("KVD_MOVE_KEYS", "1000"))
+KEYS = int(os.environ.get("TEST_MOVE_KEYS", "1000"))
 GATEWAY = {"enable-grpc-gateway": True}
 
 

@@ -1,7 +1,7 @@
 """
 Sends hostile input to all ports of a real member while it serves a normal client.
 
-Set ``KVD_FUZZ_SECONDS`` to lengthen a run, and ``KVD_FUZZ_SEED`` to repeat it.
+Set ``TEST_FUZZ_SECONDS`` to lengthen a run, and ``TEST_FUZZ_SEED`` to repeat it.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from tests.support.tls_members import (
 
 pytestmark = pytest.mark.slow
 
-SECONDS = float(os.environ.get("KVD_FUZZ_SECONDS", "8"))
-SEED = int(os.environ.get("KVD_FUZZ_SEED", random.randrange(1 << 32)))
+SECONDS = float(os.environ.get("TEST_FUZZ_SECONDS", "8"))
+SEED = int(os.environ.get("TEST_FUZZ_SEED", random.randrange(1 << 32)))
 GROWTH_BYTES_MAX = 200 << 20
 WATCHERS = 2000
 

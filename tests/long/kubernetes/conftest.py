@@ -13,7 +13,7 @@ _PROGRAMS = (
 
 @pytest.fixture(scope="session")
 def control_plane(tmp_path_factory):
-    assert "KVD_TEST_ISOLATED" in os.environ, "run these tests with make kubernetes"
+    assert "TEST_ISOLATED" in os.environ, "run these tests with make kubernetes"
     for program in _PROGRAMS:
         assert shutil.which(program), f"install {program} (see CONTRIBUTING.rst)"
     plane = ControlPlane(tmp_path_factory.mktemp("logs"))

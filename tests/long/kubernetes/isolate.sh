@@ -66,5 +66,5 @@ ip route add default dev br0
 echo nameserver 10.9.0.1 > /etc/resolv.conf
 
 # This shell remains process 1, so that it reaps the containers' orphaned processes.
-KVD_TEST_ISOLATED=1 "$@"
+TEST_ISOLATED=1 "$@"
 exit

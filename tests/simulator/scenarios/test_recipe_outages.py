@@ -1,7 +1,7 @@
 """
 Tests service lists, topics and configuration through long outages in virtual time.
 
-``KVD_FOLLOWERS_SEEDS`` sets the number of random fault sequences for each topic test.
+``TEST_FOLLOWERS_SEEDS`` sets the number of random fault sequences for each topic test.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from kvd.testing import InMemoryCluster
 LIMITS = Limits(watch_idle_seconds=5, request_seconds=3)
 RETAIN_SECONDS = 60
 SECONDS = 300
-SEEDS = range(int(os.environ.get("KVD_FOLLOWERS_SEEDS", "2")))
+SEEDS = range(int(os.environ.get("TEST_FOLLOWERS_SEEDS", "2")))
 
 
 @pytest.fixture

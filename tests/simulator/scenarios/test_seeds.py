@@ -9,12 +9,12 @@ from tests.simulator.__main__ import COUNTED, Tally, describe, run_seeds
 from tests.simulator.scenarios.seeds_helpers import ENOUGH_TO_COUNT
 from tests.simulator.simulation import Report, plan_of
 
-SEEDS = int(os.environ.get("KVD_SIMULATION_SEEDS", ENOUGH_TO_COUNT))
+SEEDS = int(os.environ.get("TEST_SIMULATION_SEEDS", ENOUGH_TO_COUNT))
 
 
 @pytest.mark.slow
 def test_all_seeds_pass_and_every_fault_kind_occurs():
-    """``KVD_SIMULATION_SEEDS`` sets the number of seeds. Rare faults need many."""
+    """``TEST_SIMULATION_SEEDS`` sets the number of seeds. Rare faults need many."""
     tally = Tally()
     for report in run_seeds(range(SEEDS), processes=os.cpu_count() or 1):
         tally.add(report)
