@@ -18,6 +18,7 @@ import kvd.base.value_class
 from kvd.base.process.gc_pauses import YOUNG_MAX
 from kvd.base.process.logs import is_compiled
 from tests.support import hangs
+from tests.support.variables import remove_user_settings
 
 # Disable Hypothesis's timing checks, so that a busy machine cannot fail a test.
 settings.register_profile(
@@ -34,8 +35,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 if (os.environ.get("TEST_BUILD") == "compiled") != is_compiled():
     raise pytest.UsageError(f"tests found {kvd.base.value_class.__file__}")
 
-# make release-checks sets this for the compiler. kvd would warn of an unknown option.
-os.environ.pop("KVD_OPTIMIZE", None)
+remove_user_settings()
 
 # With TEST_SHARD=2/3, this is the second of three runs that share the test files.
 SHARD, SHARDS = map(int, os.environ.pop("TEST_SHARD", "1/1").split("/"))

@@ -28,13 +28,9 @@ from kvd.server.options import machine
 
 
 @pytest.fixture(autouse=True)
-def clean_environment(monkeypatch, tmp_path):
-    """
-    Isolate the test from the host's configuration files and environment variables.
-    """
+def empty_working_directory(monkeypatch, tmp_path):
+    """Isolate the test from the host's configuration files."""
     monkeypatch.chdir(tmp_path)
-    for name in ("KVD_CONFIG_FILE", "ETCD_CONFIG_FILE", "KVD_NAME", "ETCD_NAME"):
-        monkeypatch.delenv(name, raising=False)
 
 
 def parse_options(*arguments):

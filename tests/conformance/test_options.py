@@ -8,7 +8,6 @@ command line is parsed in-process.
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 
@@ -279,9 +278,7 @@ ROWS = [
 
 @pytest.mark.usefixtures("oracle")
 @pytest.mark.parametrize("wrong", ROWS, ids=lambda wrong: wrong.name)
-def test_invalid_option_is_reported_as_in_etcd(
-    wrong, tmp_path, monkeypatch, capsys, clean_environment
-):
+def test_invalid_option_is_reported_as_in_etcd(wrong, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     arguments = list(wrong.flags)
     if wrong.file:
@@ -309,13 +306,6 @@ def test_invalid_option_is_reported_as_in_etcd(
     assert "Traceback" not in reported
     if wrong.deviation:
         assert "panic" in etcd.stderr
-
-
-@pytest.fixture
-def clean_environment(monkeypatch):
-    for name in list(os.environ):
-        if name.startswith(("ETCD_", "KVD_")):
-            monkeypatch.delenv(name)
 
 
 def flags_of_etcd() -> dict[str, str]:

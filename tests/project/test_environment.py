@@ -13,6 +13,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from tests.support.variables import download_environment, remove_user_settings
 from tools import environment
 
 ROOT = Path(__file__).parents[2]
@@ -180,6 +181,17 @@ def test_constraints_pin_every_dependency_to_an_allowed_version():
         pin = pins.get(canonicalize_name(requirement.name))
         assert pin, f"{requirement} is not pinned; run make constraints"
         assert pin in requirement.specifier, f"{requirement} excludes its pin, {pin}"
+
+
+def test_user_settings_are_removed_and_proxies_are_kept_for_downloads(monkeypatch):
+    kept = {"PATH": "/bin", "TEST_HANG_SECONDS": "5"}
+    proxies = {"http_proxy": "http://proxy", "HTTPS_PROXY": "http://proxy"}
+    settings = dict.fromkeys(["ETCD_NAME", "ETCDCTL_API", "KVD_NAME", "KVCTL_API"], "2")
+    monkeypatch.setattr(os, "environ", kept | proxies | settings)
+    remove_user_settings()
+    remove_user_settings()  # as a worker process does
+    assert not os.environ.keys() & (proxies | settings)
+    assert download_environment().items() >= (kept | proxies).items()
 
 
 @pytest.mark.slow

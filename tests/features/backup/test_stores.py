@@ -59,8 +59,6 @@ def test_invalid_aws_environment_variable_gives_an_error_that_omits_credentials(
 def test_s3_error_names_the_credential_variables_only_if_none_were_found(
     monkeypatch, has_key
 ):
-    for name in [name for name in os.environ if name.startswith("AWS_")]:
-        monkeypatch.delenv(name)
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", os.devnull)
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
     monkeypatch.setenv("AWS_METADATA_ENDPOINT", "http://127.0.0.1:9")

@@ -215,11 +215,10 @@ def test_second_process_on_same_data_dir_exits_with_error(started, tmp_path):
 
 
 def run_kvd(*arguments, cwd, **environment):
-    clean = {k: v for k, v in os.environ.items() if not k.startswith(("ETCD_", "KVD_"))}
     return subprocess.run(
         [*KVD, *arguments],
         cwd=cwd,
-        env={**clean, "PYTHONPATH": str(Path(__file__).parents[3]), **environment},
+        env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[3]), **environment},
         capture_output=True,
         text=True,
         timeout=WAIT_TIMEOUT_SECONDS,
@@ -273,14 +272,13 @@ def test_flags_override_environment_which_overrides_file(tmp_path):
         f"listen-peer-urls: {peer}\ninitial-advertise-peer-urls: {peer}\n"
         f"initial-cluster: from-flag={peer}\n"
     )
-    clean = {k: v for k, v in os.environ.items() if not k.startswith(("ETCD_", "KVD_"))}
     url = f"http://127.0.0.1:{client_port}"
     log = (tmp_path / "log").open("wb")
     process = subprocess.Popen(
         [*KVD, "--config-file", str(file), "--name", "from-flag"],
         cwd=tmp_path,
         env={
-            **clean,
+            **os.environ,
             "PYTHONPATH": str(Path(__file__).parents[3]),
             "ETCD_NAME": "from-environment",
             "ETCD_LISTEN_CLIENT_URLS": url,

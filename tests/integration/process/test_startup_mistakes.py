@@ -7,7 +7,6 @@ the same status.
 
 from __future__ import annotations
 
-import os
 import socket
 import subprocess
 import sys
@@ -153,11 +152,6 @@ def startup_results(tmp_path_factory):
     directory = tmp_path_factory.mktemp("first")
     (directory / "binary").write_bytes(b"name: \xff")
     (directory / "wrong.yml").write_text("name: m1\nsnapshot-count: many\n")
-    environment = {
-        name: text
-        for name, text in os.environ.items()
-        if not name.startswith(("ETCD_", "KVD_"))
-    }
     with socket.socket() as listening:
         listening.bind(("127.0.0.1", 0))
         listening.listen()
@@ -187,7 +181,6 @@ def startup_results(tmp_path_factory):
                     stderr=subprocess.STDOUT,
                     text=True,
                     cwd=directory,
-                    env=environment,
                 )
         results = {}
         for key, process in running.items():

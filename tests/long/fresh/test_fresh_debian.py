@@ -29,6 +29,7 @@ from tests.support.pages import ROOT, Commands, Line, steps
 from tests.support.polling import until
 from tests.support.servers import Implementation, Server, ServerLocation, missing_tools
 from tests.support.terminals import BackgroundProcess, Terminal
+from tests.support.variables import download_environment
 from tests.support.writers import Writer, fill, stored_keys
 
 RELEASES = ("trixie", "bookworm")
@@ -68,7 +69,9 @@ class FreshInstallReader(DocsRunner):
 
     def shell(self) -> list[str]:
         passed = [
-            f"{name}={text}" for name, text in os.environ.items() if name in PASSED
+            f"{name}={text}"
+            for name, text in download_environment().items()
+            if name in PASSED
         ]
         fresh = [
             "env",
@@ -90,7 +93,12 @@ class FreshInstallReader(DocsRunner):
 
 
 def run(*command: object) -> None:
-    subprocess.run(list(map(str, command)), check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        list(map(str, command)),
+        check=True,
+        stdout=subprocess.DEVNULL,
+        env=download_environment(),
+    )
 
 
 @contextmanager

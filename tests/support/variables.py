@@ -1,0 +1,32 @@
+"""Keeps the user's environment variables from configuring what the tests run."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+
+# The variables of kvd, etcd and their tools, of S3 clients, of systemd, and those that
+# change the look of a program's output.
+_SETTING = re.compile(
+    r"(ETCD|KVD_|KVCTL_|AWS_).*|NOTIFY_SOCKET|JOURNAL_STREAM"
+    r"|(FORCE|NO)_COLOR|PYTHON_COLORS|TTY_COMPATIBLE|COLUMNS|LINES"
+)
+# A variable, so that the workers of pytest-xdist inherit it.
+_SAVED_PROXIES = "TEST_SAVED_PROXIES"
+
+
+def remove_user_settings() -> None:
+    """Remove all settings and proxies from this process's environment."""
+    proxies = {}
+    for name in list(os.environ):
+        if name.lower().endswith("_proxy"):
+            proxies[name] = os.environ.pop(name)
+        elif _SETTING.fullmatch(name):
+            del os.environ[name]
+    os.environ.setdefault(_SAVED_PROXIES, json.dumps(proxies))
+
+
+def download_environment() -> dict[str, str]:
+    """Return the environment with the user's proxies, for installing packages."""
+    return os.environ | json.loads(os.environ[_SAVED_PROXIES])
