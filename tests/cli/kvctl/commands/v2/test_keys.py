@@ -92,10 +92,12 @@ def nested_response(levels):
     return f'{{"action":"get","node":{node}}}'.encode()
 
 
-def test_ls_handles_deep_nesting_and_rejects_excessive_depth():
+@pytest.mark.parametrize("depth", [2000, 100_000])
+def test_ls_handles_deep_nesting_and_rejects_excessive_depth(depth):
+    """The JSON parser of newer Pythons accepts more levels than Python code can."""
     done = run("ls -r /", nested_response(300))
     assert (done.status, done.out) == (0, "/k\n" * 300)
-    done = run("ls -r /", nested_response(100_000))
+    done = run("ls -r /", nested_response(depth))
     assert (done.status, done.out) == (4, "")
     assert done.err == (
         "the directories in the response are nested too deeply to parse\n"
