@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+from kvd.base.process import allocator
+
 BEGINNING = """
 import os, sys
 from kvd.base.process.allocator import HeapTrimmer, configure_malloc
@@ -36,14 +38,11 @@ faults = resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before
 print(faults * resource.getpagesize() >> 20)
 """
 GAPS = """
-small_mib, seconds, calls = map(float, sys.argv[1].split())
-trimmer = HeapTrimmer(iter([0, seconds, 0, 0]).__next__, small_mib * (1 << 20))
-trimmer.trim_heap()
 before = resident()
 blocks = [b"x" * size for _ in range(400) for size in (50_000, 600)]
 del blocks[::2]
-for _ in range(int(calls)):
-    trimmer.trim_heap()
+if sys.argv[1] == "trim":
+    HeapTrimmer().trim_heap()
 print(resident() - before)
 """
 
@@ -61,11 +60,13 @@ def retained_mib(how: str, program: str = LARGE) -> int:
     return int(done.stdout)
 
 
+@pytest.mark.system
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_large_freed_block_is_returned_to_the_os_despite_a_later_small_allocation():
     assert retained_mib("set") < 2
 
 
+@pytest.mark.system
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_default_malloc_settings_retain_freed_memory():
     if retained_mib("as it is") < 2:
@@ -73,14 +74,32 @@ def test_default_malloc_settings_retain_freed_memory():
     assert retained_mib("as it is") >= 20
 
 
+@pytest.mark.system
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="asks glibc")
-def test_malloc_trim_is_skipped_only_if_process_is_large_and_last_trim_was_slow():
-    assert retained_mib("256 0.1 1", GAPS) < 6
-    assert retained_mib("20 0.001 1", GAPS) < 6
-    assert retained_mib("20 0.1 100", GAPS) > 16
-    assert retained_mib("20 0.1 101", GAPS) < 6
+def test_trimming_returns_free_pages_inside_the_heap():
+    assert retained_mib("as it is", GAPS) > 16
+    assert retained_mib("trim", GAPS) < 6
 
 
+@pytest.mark.parametrize(
+    ("resident_mib", "trim_seconds", "calls", "trims"),
+    [(256, 0.1, 2, 2), (257, 0.001, 2, 2), (257, 0.1, 101, 1), (257, 0.1, 102, 2)],
+)
+def test_malloc_trim_is_skipped_only_if_process_is_large_and_last_trim_was_slow(
+    monkeypatch, resident_mib, trim_seconds, calls, trims
+):
+    durations = []
+    monkeypatch.setattr(
+        allocator, "malloc_trim", lambda: durations.append(trim_seconds)
+    )
+    monkeypatch.setattr(allocator, "resident_bytes", lambda: resident_mib << 20)
+    trimmer = allocator.HeapTrimmer(lambda: sum(durations))
+    for _ in range(calls):
+        trimmer.trim_heap()
+    assert len(durations) == trims
+
+
+@pytest.mark.system
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="asks glibc")
 def test_pieces_of_one_mebibyte_reuse_the_same_pages():
     assert retained_mib("set", PIECES) < 10

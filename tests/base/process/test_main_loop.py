@@ -4,11 +4,14 @@ import os
 from types import SimpleNamespace
 
 import pytest
-from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.error import ConnectionDone
 from twisted.internet.selectreactor import SelectReactor
 
 from kvd.base.process.main_loop import measure_iterations, use_fast_event_dispatch
+
+EPollReactor = pytest.importorskip(
+    "twisted.internet.epollreactor", reason="needs Linux", exc_type=ImportError
+).EPollReactor
 
 
 class Reader:

@@ -15,6 +15,7 @@ import pytest
 from kvd.cli.kvctl.completion import SHELLS
 from tests.cli.kvctl.conftest import all_commands, run_kvctl
 from tests.integration.conftest import require
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.support.servers import missing_tools
 
 KEYS = ["/a/b c", "/a/$(touch owned)", "/x:y"]
@@ -75,7 +76,7 @@ def shell(script_dir, *command, **environ):
         },
         capture_output=True,
         text=True,
-        timeout=30,
+        timeout=WAIT_TIMEOUT_SECONDS,
         check=False,
     )
     assert done.stderr == ""

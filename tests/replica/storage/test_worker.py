@@ -13,6 +13,7 @@ from zope.interface import implementer
 from kvd.base.after_reading import AfterReading
 from kvd.errors import StorageError
 from kvd.replica.storage.worker import ThreadWorker, WorkerLoad
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
 
 class Reactor:
@@ -25,7 +26,7 @@ class Reactor:
         self.calls.put((call, args))
 
     def iterate(self):
-        call, args = self.calls.get(timeout=10)
+        call, args = self.calls.get(timeout=WAIT_TIMEOUT_SECONDS)
         call(*args)
 
     def until(self, deferred):
@@ -53,7 +54,7 @@ class PollingReactor(Reactor):
         self.readers.remove(reader)
 
     def iterate(self):
-        until = time.monotonic() + 10
+        until = time.monotonic() + WAIT_TIMEOUT_SECONDS
         while time.monotonic() < until:
             ready, _, _ = select.select(self.readers, (), (), 0.001)
             for reader in ready:
@@ -103,7 +104,7 @@ def test_disk_jobs_run_in_order_on_a_single_worker_thread(reactor, worker):
 def test_job_result_is_never_delivered_synchronously(reactor, worker):
     done = threading.Event()
     result = worker.call(done.set)
-    assert done.wait(10)
+    assert done.wait(WAIT_TIMEOUT_SECONDS)
     assert not result.called
     reactor.until(result)
 
@@ -118,7 +119,7 @@ def test_job_that_finishes_during_result_delivery_is_delivered_in_the_next_itera
         last = threading.Event()
         followers.append(worker.call(lambda: 2).addCallback(given.append))
         worker.call(last.set)
-        assert last.wait(10)  # The previous job has now completed.
+        assert last.wait(WAIT_TIMEOUT_SECONDS)  # The previous job has now completed.
         given.append(1)
 
     first = worker.call(lambda: 1).addCallback(follow)
@@ -159,7 +160,7 @@ def test_failed_job_delivers_its_failure_and_the_next_job_runs(reactor, worker):
 def test_stop_finishes_queued_jobs_and_rejects_new_ones(reactor):
     worker = ThreadWorker(reactor)
     gate = threading.Event()
-    slow = worker.call(lambda: gate.wait(10))
+    slow = worker.call(lambda: gate.wait(WAIT_TIMEOUT_SECONDS))
     (thread,) = [item for item in threading.enumerate() if item.name == "kvd-storage"]
     stopping = worker.stop()
     again = worker.stop()
@@ -188,7 +189,7 @@ def test_worker_thread_does_not_keep_the_process_alive(reactor, worker):
 
 def test_the_result_of_a_canceled_job_is_dropped(reactor, worker):
     gate = threading.Event()
-    result = worker.call(lambda: gate.wait(10))
+    result = worker.call(lambda: gate.wait(WAIT_TIMEOUT_SECONDS))
     result.addErrback(lambda _: None)
     result.cancel()
     gate.set()

@@ -11,6 +11,7 @@ from kvd.server.proxy.documents import (
     decode_peer_urls,
     encode_peer_urls,
 )
+from tests.support.stack import TOO_DEEP, call_on_fixed_stack
 
 
 def test_peer_url_file_uses_the_etcd_format():
@@ -31,13 +32,13 @@ def test_peer_url_file_uses_the_etcd_format():
         (b'{"PeerURLs":"http://a:1"}', "PeerURLs"),
         (b'{"PeerURLs":[1]}', "PeerURLs"),
         (b'{"PeerURLs":["ftp://a:1"]}', "URL scheme"),
-        (b"[" * 100_000, "nested too deeply"),
+        (b"[" * TOO_DEEP, "nested too deeply"),
         (b" " * (BYTES_MAX + 1), "larger than"),
     ],
 )
 def test_invalid_peer_url_file_is_rejected_with_a_reason(data, output):
     with pytest.raises(ValueError, match=output):
-        decode_peer_urls(data)
+        call_on_fixed_stack(decode_peer_urls, data)
 
 
 def test_etcd_member_list_is_decoded():

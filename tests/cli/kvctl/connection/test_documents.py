@@ -4,6 +4,7 @@ import pytest
 
 from kvd.cli.kvctl.connection import documents
 from kvd.cli.kvctl.errors import InvalidResponse
+from tests.support.stack import TOO_DEEP, call_on_fixed_stack
 
 
 @pytest.mark.parametrize(
@@ -26,9 +27,8 @@ def test_non_object_json_response_is_an_error(body, problem):
 
 
 def test_deeply_nested_json_is_an_error():
-    """Python 3.14 can parse this depth, but earlier versions raise RecursionError."""
     with pytest.raises(InvalidResponse, match=r"^the response is not valid JSON"):
-        documents.parse_object(b"[" * 30_000 + b"]" * 30_000)
+        call_on_fixed_stack(documents.parse_object, b"[" * TOO_DEEP + b"]" * TOO_DEEP)
 
 
 def test_json_with_invalid_utf8_or_null_is_parsed_without_error():

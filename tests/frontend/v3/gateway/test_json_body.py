@@ -9,6 +9,7 @@ from kvd.frontend.v3.calls import BadBodyError
 from kvd.frontend.v3.gateway.json_body import LONG_BYTES, JsonBody, extract_long_strings
 from kvd.store.protobuf import messages as pb
 from tests.support.reactor_timing import count_executed_lines
+from tests.support.stack import TOO_DEEP, call_on_fixed_stack
 
 
 def read(text, kind=pb.RangeRequest):
@@ -120,7 +121,7 @@ def test_invalid_json_error_describes_the_problem(text, problem):
         ('{"compare":{"key":"YQ=="}}', "expected a list"),
         ('{"compare":[null]}', "expected an object"),  # etcd closes the connection
         ('{"success":[%s{}]}' % ("{}," * 10_000), "too many values"),
-        ("[" * 100_000, "nested too deeply"),
+        ("[" * TOO_DEEP, "nested too deeply"),
         (
             '{"success":[{"request_txn":' * 40 + "{}" + "}]}" * 40,
             "too many values",
@@ -129,7 +130,7 @@ def test_invalid_json_error_describes_the_problem(text, problem):
 )
 def test_malformed_or_excessively_complex_transaction_is_rejected(text, problem):
     with pytest.raises(BadBodyError) as caught:
-        read(text, pb.TxnRequest)
+        call_on_fixed_stack(read, text, pb.TxnRequest)
     assert problem in str(caught.value)
 
 
