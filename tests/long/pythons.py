@@ -1,0 +1,55 @@
+"""
+Runs ``make run`` and ``make test`` in a new clone on each supported Python.
+
+The tests run while the member does, with settings that they must not depend on. This
+needs the network and the default ports.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+
+import pytest
+
+from tests.support.pages import ROOT, Line
+from tests.support.pythons import SUPPORTED, find_python
+from tests.support.terminals import BackgroundProcess, kill
+from tests.support.variables import download_environment
+
+NOWHERE = "http://127.0.0.1:9"
+USER_SETTINGS = {
+    "ETCD_NAME": "mine",
+    "ETCDCTL_API": "2",
+    "ETCDCTL_ENDPOINTS": NOWHERE,
+    "KVD_CONFIG_FILE": "/missing.yml",
+    "KVCTL_USER": "me:secret",
+    "http_proxy": NOWHERE,
+    "HTTPS_PROXY": NOWHERE,
+    "grpc_proxy": NOWHERE,
+}
+
+
+@pytest.mark.parametrize("version", SUPPORTED)
+def test_make_test_passes_while_make_run_is_running(version, tmp_path, monkeypatch):
+    monkeypatch.delenv("MAKEFLAGS", raising=False)
+    monkeypatch.setenv("PYTHON", find_python(version, tmp_path))
+    subprocess.check_call(["git", "clone", "--quiet", ROOT, tmp_path / "kvd"])
+    monkeypatch.chdir(tmp_path / "kvd")
+    subprocess.check_call(["make", ".venv/test.stamp"], env=download_environment())
+    log = tmp_path / "log"
+    with log.open("wb") as output:
+        process = subprocess.Popen(
+            ["make", "run"], stdout=output, stderr=output, start_new_session=True
+        )
+    try:
+        member = BackgroundProcess(Line("make run"), process, log)
+        member.wait_for_output("ready to serve client requests")
+        assert f"Python {version}." in member.output()
+        subprocess.check_call([".venv/bin/kvctl", "put", "greeting", "hello"])
+        with_large_stack = ["bash", "-c", "ulimit -S -s 65536; make test"]
+        subprocess.check_call(with_large_stack, env=os.environ | USER_SETTINGS)
+        stored = subprocess.check_output([".venv/bin/kvctl", "get", "--prefix", ""])
+        assert stored == b"greeting\nhello\n"
+    finally:
+        kill(process)
