@@ -31,10 +31,18 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      # The installation test takes the newest Python from micromamba.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - run: .ci/run
 
-  # Checks that make test works without root, and on a newer Python.
+  # Checks that make test works without root, and on each Python that pyproject.toml names.
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
@@ -43,7 +51,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
-      - run: make test PYTHON=python3.13
+          python-version: ${{ matrix.python }}
+      - run: make test PYTHON=python${{ matrix.python }}
       # A separate environment shows whether the docs extra is complete.
-      - run: make docs PYTHON=python3.13 VENV="$RUNNER_TEMP/docs"
+      - run: make docs PYTHON=python${{ matrix.python }} VENV="$RUNNER_TEMP/docs"

@@ -12,39 +12,20 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+import yaml
 
 import kvd
 from kvd.base.process.logs import version_string
+from tests.support.distributions import built, copy_project, run_command
+from tests.support.pythons import SUPPORTED
 
 ROOT = Path(__file__).parents[2]
-
-
-def run_command(*command: str, cwd: Path | None = None) -> None:
-    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-
-
-def built(kind: str, source: Path, directory: Path) -> Path:
-    """Build a ``wheel`` or an ``sdist`` through setuptools' backend, as pip does."""
-    directory.mkdir(exist_ok=True)
-    program = (
-        "import sys; from setuptools import build_meta as b; "
-        f"b.build_{kind}(sys.argv[1])"
-    )
-    run_command(sys.executable, "-c", program, str(directory), cwd=source)
-    (made,) = directory.iterdir()
-    return made
 
 
 @pytest.fixture(scope="module")
 def source(tmp_path_factory):
     """A copy of the project whose build directory contains a stale, deleted module."""
-    source = tmp_path_factory.mktemp("project")
-    for name in ("setup.py", "pyproject.toml", "README.rst", "LICENSE"):
-        shutil.copy(ROOT / name, source)
-    for name in ("kvd", "twisted"):
-        ignored = shutil.ignore_patterns("__pycache__", "dropin.cache")
-        shutil.copytree(ROOT / name, source / name, ignore=ignored)
+    source = copy_project(tmp_path_factory.mktemp("project"))
     built = source / "build" / "lib" / "kvd"
     built.mkdir(parents=True)
     (built / "deleted.py").write_text("")
@@ -73,6 +54,34 @@ def test_wheel_built_from_sdist_has_the_same_files(source, wheel, tmp_path):
 @pytest.mark.slow
 def test_wheel_is_named_txkvd_with_the_current_version(wheel):
     assert wheel.name == f"txkvd-{kvd.__version__}-py3-none-any.whl"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("value", "kind", "message"),
+    [("1", "editable", "run make compiled"), ("yes", "wheel", "must be 0 or 1")],
+)
+def test_build_that_was_asked_to_compile_and_would_not_fails(
+    source, tmp_path, monkeypatch, value, kind, message
+):
+    monkeypatch.setenv("KVD_COMPILE", value)
+    with pytest.raises(AssertionError, match=message):
+        built(kind, source, tmp_path)
+
+
+@pytest.mark.parametrize(("workflow", "job"), [("test", "test"), ("release", "wheel")])
+def test_workflow_names_the_same_pythons_as_the_classifiers(workflow, job):
+    text = (ROOT / ".github" / "workflows" / f"{workflow}.yml").read_text()
+    assert (
+        yaml.safe_load(text)["jobs"][job]["strategy"]["matrix"]["python"] == SUPPORTED
+    )
+
+
+def test_requirement_and_guides_name_the_same_pythons_as_the_classifiers():
+    oldest, newest = SUPPORTED[0], SUPPORTED[-1]
+    assert f'requires-python = ">={oldest}"' in (ROOT / "pyproject.toml").read_text()
+    for page in ("README.rst", "docs/operations/installation.rst"):
+        assert f"Python {oldest} to {newest}" in (ROOT / page).read_text()
 
 
 def test_version_is_a_calendar_version():
