@@ -59,9 +59,9 @@ class Installation:
 
     def install(self, python: str, wheel: Path, constraints: Path) -> None:
         """Install the wheel, and write the certificates and the configuration."""
-        self.run(python, "-m", "venv", "--without-pip", "venv")
-        command = [sys.executable, "-m", "pip", "--python", self._bin / "python"]
-        command += ["install", "--quiet", "--no-compile", "-c", constraints, wheel]
+        self.run(python, "-m", "venv", "venv")
+        command = [self._bin / "pip", "install", "--quiet", "--no-compile"]
+        command += ["-c", constraints, wheel]
         environment = download_environment() | {"PYTHONPATH": ""}
         subprocess.run(command, cwd=self.directory, env=environment, check=True)
         self.run("kvctl", "certificates", "--client", "anna")
