@@ -1,6 +1,5 @@
 """
 The peer protocol: Raft messages, snapshots and RPCs between members, over AMP.
 
-This package may import the layers below ``replica``, and siblings that do not import
-it.
+This package may import ``interfaces`` and the layers below it.
 """

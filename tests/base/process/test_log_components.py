@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+from importlib import import_module
 from importlib.util import find_spec
 
 import pytest
@@ -14,6 +15,22 @@ from tests.base.process.log_helpers import ImmediateWriter
 
 PACKAGES = {component: package for package, component in COMPONENTS.items()}
 PACKAGES["server"] = "kvd.server"
+LOGGERS = [f"{package}.module.Class" for package in PACKAGES.values()]
+# The node's modules that logged in kvd 27.2.0, and where they are now.
+NODE_MODULES = {
+    "catch_up": "loop.catch_up",
+    "corruption_check": "periodic.corruption_check",
+    "disk_health": "periodic.disk_health",
+    "disk_space": "requests.disk_space",
+    "driver": "loop.driver",
+    "fan_out": "loop.fan_out",
+    "housekeeping": "periodic.housekeeping",
+    "leader_requests": "requests.rpcs",
+    "membership": "peers.membership",
+    "node": "node",
+    "promotion": "periodic.promotion",
+    "snapshots": "loop.snapshots",
+}
 # The packages that logged in kvd 1.0.
 NAMES = """
     api_v2 api_v3 bootstrap discovery grpc http http2 node operations peer ports process
@@ -22,9 +39,9 @@ NAMES = """
 each_name = pytest.mark.parametrize("name", NAMES.split())
 
 
-def debug_lines(option: str, form: str = "capnslog") -> list[str]:
+def debug_lines(option: str, form: str = "capnslog", loggers=LOGGERS) -> list[str]:
     """
-    Log a debug message in every package, with ``log-package-levels: option=DEBUG``.
+    Log a debug message in every logger, with ``log-package-levels: option=DEBUG``.
     """
     output, publisher = io.StringIO(), LogPublisher()
     Logs(
@@ -34,8 +51,8 @@ def debug_lines(option: str, form: str = "capnslog") -> list[str]:
         available=Outputs(streams={"stderr": output}, writer=ImmediateWriter),
         publisher=publisher,
     ).begin()
-    for package in PACKAGES.values():
-        Logger(f"{package}.module.Class", observer=publisher).debug("message")
+    for namespace in loggers:
+        Logger(namespace, observer=publisher).debug("message")
     return output.getvalue().splitlines()
 
 
@@ -63,3 +80,30 @@ def test_log_level_set_by_module_path_applies_only_to_that_component(name):
 def test_json_logs_keep_logger_names_from_version_1_0(name):
     (line,) = debug_lines(name, form="zap")
     assert json.loads(line)["logger"] == f"kvd.{name}.module.Class"
+
+
+def enabled_node_loggers(option: str) -> list[str]:
+    """Return the names of the node's real loggers that ``option=DEBUG`` enables."""
+    loggers = [
+        import_module(f"kvd.replica.node.{module}")._log.namespace
+        for module in NODE_MODULES.values()
+    ]
+    return [json.loads(line)["logger"] for line in debug_lines(option, "zap", loggers)]
+
+
+@pytest.mark.parametrize(
+    "option", ["node", "kvd.node", "kvd.replica.node", "etcdserver", "raft"]
+)
+def test_log_level_of_the_node_applies_to_all_of_its_subpackages(option):
+    assert enabled_node_loggers(option) == [f"kvd.node.{name}" for name in NODE_MODULES]
+
+
+@pytest.mark.parametrize(("former", "current"), NODE_MODULES.items())
+def test_moved_node_module_keeps_its_logger_name_and_its_own_level(former, current):
+    for option in (
+        f"node.{former}",
+        f"kvd.node.{former}",
+        f"kvd.replica.node.{former}",
+        f"kvd.replica.node.{current}",
+    ):
+        assert enabled_node_loggers(option) == [f"kvd.node.{former}"], option
