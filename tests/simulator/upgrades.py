@@ -6,7 +6,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from kvd.raft.messages import AppendReceipt, Message, Propose
-from kvd.replica.node.node import Node
+from kvd.replica.node.peers.events import PeerEvents
 from tests.simulator.ledger import NEW
 
 if TYPE_CHECKING:
@@ -28,17 +28,17 @@ SECOND_RELEASE = 5
 class SecondReleaseEvents:
     """Makes a node react to its transport as kvd 2.0 does."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
+    def __init__(self, events: PeerEvents) -> None:
+        self._events = events
 
     def __getattr__(self, name: str) -> object:
-        return getattr(self._node, name)
+        return getattr(self._events, name)
 
     def message_received(self, message: Message) -> None:
         """Drop receipts and resent proposals, which kvd 2.0 cannot decode."""
         is_resent = type(message) is Propose and message.is_resent
         if type(message) is not AppendReceipt and not is_resent:
-            self._node.message_received(message)
+            self._events.message_received(message)
 
 
 class FirstReleaseEvents(SecondReleaseEvents):

@@ -356,7 +356,7 @@ def change_leader(prepare=lambda old: None, *, transfer=True, terms=1):
     old.run(40.1)
     prepare(old)
     new.peer, new.term = old, old.term + terms - 1
-    old.is_transferring_leadership = transfer
+    old.is_transferring = transfer
     old.lead(is_leader=False)
     new.lead()
     return old, new

@@ -24,7 +24,7 @@ def cluster():
 
 def remove(origin, member):
     change = ConfigChange(ConfigChangeKind.REMOVE, member.member_id)
-    return origin.node.reconfigure(change)
+    return origin.node.config_changes.propose(change)
 
 
 def has_stored_a_change(member, after_index):

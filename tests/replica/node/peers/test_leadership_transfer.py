@@ -95,7 +95,7 @@ def test_leader_resigns_only_if_a_quorum_can_save_its_votes(others, can_save, ex
 def record_leader_changes(cluster):
     """Return a list that collects the leader changes that member 1 sees."""
     leaders = []
-    cluster[1].node.on_leader_changed(leaders.append)
+    cluster[1].node.leadership.on_leader_changed(leaders.append)
     return leaders
 
 
@@ -158,7 +158,7 @@ def test_requested_leadership_transfer_succeeds_even_if_the_targets_disk_is_full
     for one in cluster.all():
         one.disk.free = FULL
     cluster.run(3.0)
-    assert cluster.result(leader.node.transfer_leadership(target.member_id)) is True
+    assert cluster.result(leader.node.leadership.transfer(target.member_id)) is True
     cluster.run(20.0)
     assert cluster.leader is target
 
@@ -170,7 +170,7 @@ def test_full_disk_does_not_change_the_target_of_a_leadership_transfer_in_progre
     target.disk.sync_seconds = 0.5  # Delays the completion of the transfer.
     cluster.run_until(lambda: leader.node.status().out_of_space)
     # Start the transfer just before the leader checks its disk.
-    leader.node.transfer_leadership(target.member_id)
+    leader.node.leadership.transfer(target.member_id)
     leader.node._disk_health._next_transfer = 0.0
     leader.node._disk_health.tick()
     assert leader.node.status().raft.transferring_to == target.member_id
@@ -186,7 +186,7 @@ def test_reelected_leader_with_a_full_disk_transfers_leadership_again_after_a_de
     roomy = cluster.leader
     assert roomy is not leader
     pause = TRANSFER_PAUSE_ELECTIONS * 1.0
-    cluster.result(roomy.node.transfer_leadership(leader.member_id))
+    cluster.result(roomy.node.leadership.transfer(leader.member_id))
     cluster.run(pause / 2)
     assert cluster.leader is leader
     cluster.run(pause)

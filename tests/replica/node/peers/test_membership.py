@@ -20,7 +20,7 @@ TICK_SECONDS = 0.1
 
 
 def remove(cluster: FakeCluster, one: FakeMember):
-    return cluster.leader.node.reconfigure(
+    return cluster.leader.node.config_changes.propose(
         ConfigChange(ConfigChangeKind.REMOVE, one.member_id)
     )
 
@@ -30,7 +30,7 @@ def report_removal(one: FakeMember, *others: FakeMember, times: int = 1) -> list
     with capturedLogs() as events:
         for _ in range(times):
             for other in others:
-                one.node.removal_reported(other.member_id, "it is gone")
+                one.node.peer_events.removal_reported(other.member_id, "it is gone")
     return [formatEvent(event) for event in events]
 
 
@@ -158,7 +158,7 @@ def test_learner_stops_only_when_both_voters_say_it_was_removed():
         stays_learner=True,
     )
     change = ConfigChange(ConfigChangeKind.ADD_LEARNER, 3, encode_record(record))
-    cluster.result(cluster.leader.node.reconfigure(change))
+    cluster.result(cluster.leader.node.config_changes.propose(change))
     learner = cluster.network.members[3] = FakeMember(cluster, 3)
     learner.remotes = cluster.leader.cluster.members()
     learner.start()
@@ -192,7 +192,7 @@ def test_a_member_that_joined_again_with_an_empty_disk_stops():
     # It joined through peers that did not know its old directory ID. The others reject
     # it.
     newcomer = FakeMember(FakeCluster(1).start(), 2).start()
-    newcomer.node.data_loss_reported(LOST)
+    newcomer.node.peer_events.data_loss_reported(LOST)
     (error,) = newcomer.fatal
     assert str(error).startswith(
         f"{LOST}, but this member has no data. Check that data-dir"
@@ -207,18 +207,18 @@ def test_member_with_a_replaced_disk_stops_when_peers_keep_saying_it_lost_its_da
     one.settings = {"directory_id": 8}
     isolate(cluster, one)
     one.start()
-    one.node.data_loss_reported(LOST)
+    one.node.peer_events.data_loss_reported(LOST)
     cluster.run(1.0)
-    one.node.data_loss_reported(LOST)
+    one.node.peer_events.data_loss_reported(LOST)
     assert one.fatal == []  # The ID that it published may be about to be applied.
     cluster.run(1.0)
-    one.node.data_loss_reported(LOST)
+    one.node.peer_events.data_loss_reported(LOST)
     assert [str(error).partition(",")[0] for error in one.fatal] == [LOST]
 
 
 def test_member_with_its_original_data_dir_ignores_a_claim_that_it_lost_its_data():
     cluster = FakeCluster(3, directory_id=7).start()
-    cluster[2].node.data_loss_reported(LOST)
+    cluster[2].node.peer_events.data_loss_reported(LOST)
     assert cluster[2].fatal == []
     assert isinstance(cluster.result(put(cluster[2], "/a", "1")), AppliedResult)
 
@@ -249,7 +249,7 @@ def test_member_responds_to_the_request_that_removes_it_before_it_stops():
     cluster = FakeCluster(3).start()
     victim = cluster.followers[0]
     change = ConfigChange(ConfigChangeKind.REMOVE, victim.member_id)
-    result = victim.node.reconfigure(change)
+    result = victim.node.config_changes.propose(change)
     cluster.run(1.0)
     assert not result.called, "the removal is not confirmed yet"
     report_removal(victim, cluster.leader)
@@ -278,7 +278,7 @@ def test_removed_leader_steps_down_only_once_its_removal_is_durable_on_a_quorum(
         follower.disk.sync_seconds = 0.1
     result = remove(cluster, leader)
     cluster.run_until(lambda: leader.node.driver.raft.is_being_removed)
-    handed = leader.node.transfer_leadership(leader.node.best_leadership_successor())
+    handed = leader.node.leadership.transfer(leader.node.leadership.best_successor())
     cluster.run(0.1)
     assert not handed.called
     assert cluster.result(handed) is True

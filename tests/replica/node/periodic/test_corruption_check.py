@@ -161,7 +161,7 @@ def test_member_cannot_report_checksums_for_other_members():
             for id_ in (leader.member_id, liar.member_id)
         )
         message = Propose(leader.member_id, liar.member_id, 0, proposals)
-        leader.node.message_received(message)
+        leader.node.peer_events.message_received(message)
         cluster.run(2.0)
         reported = victim.applier.checksums.by_member
         assert reported[leader.member_id] != b"x" * 16

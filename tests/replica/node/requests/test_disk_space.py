@@ -151,7 +151,9 @@ def test_new_member_with_free_space_takes_over_from_a_leader_with_a_full_disk():
     cluster.result(put(cluster[1], "/a", "1"))
     set_free_space(cluster)
     record, change = learner_9()
-    assert cluster.result(cluster[1].node.reconfigure(change)).value == record
+    assert (
+        cluster.result(cluster[1].node.config_changes.propose(change)).value == record
+    )
     spacious = cluster.network.members[9] = FakeMember(cluster, 9)
     spacious.remotes = cluster[1].cluster.members()
     spacious.start()
@@ -176,7 +178,8 @@ def test_below_half_the_disk_reserve_deletes_fail_but_a_member_can_be_removed():
         assert cluster.result(delete(one)).reason is UnavailableReason.DISK_FULL
     change = ConfigChange(ConfigChangeKind.REMOVE, cluster.followers[0].member_id)
     assert isinstance(
-        cluster.result(cluster.followers[1].node.reconfigure(change)), AppliedResult
+        cluster.result(cluster.followers[1].node.config_changes.propose(change)),
+        AppliedResult,
     )
 
 
@@ -184,7 +187,7 @@ def test_leader_with_a_full_disk_rejects_a_forwarded_membership_change():
     cluster = FakeCluster(3).start()
     leader, follower = cluster.leader, cluster.followers[0]
     report_free_space(leader.node.disk_space, 0)
-    rejected = cluster.result(follower.node.reconfigure(learner_9()[1]))
+    rejected = cluster.result(follower.node.config_changes.propose(learner_9()[1]))
     assert str(rejected) == "the leader is low on disk space"
 
 
@@ -273,7 +276,9 @@ def test_rejection_from_an_earlier_term_does_not_fail_a_proposal():
     node = cluster.followers[0].node
     result = put(cluster.followers[0], "/a", "1")
     sequence = node.proposals.next_request_id().sequence - 1
-    node.rpc_received(b"no-space", struct.pack(">QQ?", node.term - 1, sequence, False))
+    node.peer_events.rpc_received(
+        b"no-space", struct.pack(">QQ?", node.term - 1, sequence, False)
+    )
     assert isinstance(cluster.result(result), AppliedResult)
 
 

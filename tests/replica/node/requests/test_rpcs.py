@@ -7,7 +7,7 @@ from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import Clock
 
 from kvd.errors import PeerError, Unavailable, UnavailableReason
-from kvd.replica.node.requests.rpcs import PENDING_MAX, LeaderRequests
+from kvd.replica.node.requests.rpcs import PENDING_MAX, PeerRpcs
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.replica.node.fakes import FakeCluster
 from tests.replica.node.node_helpers import value_or_none
@@ -17,7 +17,9 @@ def with_leader_rpc(
     cluster, response=lambda one, body: succeed(b"%d " % one.member_id + body)
 ):
     for one in cluster.all():
-        one.node.register_leader_rpc("who", lambda body, one=one: response(one, body))
+        one.node.rpcs.register_leader_rpc(
+            "who", lambda body, one=one: response(one, body)
+        )
     return cluster
 
 
@@ -25,7 +27,7 @@ def test_leader_rpc_from_any_member_reaches_the_leader():
     cluster = with_leader_rpc(FakeCluster(3).start())
     leader = cluster.leader.member_id
     for one in cluster.all():
-        response = cluster.result(one.node.call_leader("who", b"leads"))
+        response = cluster.result(one.node.rpcs.call_leader("who", b"leads"))
         assert response == b"%d leads" % leader
 
 
@@ -35,9 +37,11 @@ def test_leader_rpc_waits_until_there_is_a_leader():
     for member in (leader, other):
         member.stop()
     cluster.run_until(lambda: one.node.status().leader == 0)
-    response = one.node.call_leader("who", b"")
+    response = one.node.rpcs.call_leader("who", b"")
     other.start()
-    other.node.register_leader_rpc("who", lambda _: succeed(b"%d " % other.member_id))
+    other.node.rpcs.register_leader_rpc(
+        "who", lambda _: succeed(b"%d " % other.member_id)
+    )
     assert cluster.result(response) == b"%d " % cluster.leader.member_id
 
 
@@ -50,7 +54,7 @@ def test_leader_rpc_is_resent_to_the_new_leader_after_a_failover():
 
     cluster = with_leader_rpc(FakeCluster(3).start(), never)
     one, leader = cluster.followers[0], cluster.leader
-    response = one.node.call_leader("who", b"")
+    response = one.node.rpcs.call_leader("who", b"")
     cluster.run(0.01)
     leader.stop()
     assert cluster.result(response) == b"done"
@@ -65,7 +69,9 @@ def test_failed_leader_rpc_is_retried_after_a_delay():
         return succeed(body) if len(times) == 2 else fail(PeerError("not yet"))
 
     cluster = with_leader_rpc(FakeCluster(3).start(), second_time)
-    assert cluster.result(cluster.followers[0].node.call_leader("who", b"x")) == b"x"
+    assert (
+        cluster.result(cluster.followers[0].node.rpcs.call_leader("who", b"x")) == b"x"
+    )
     assert 0.5 <= times[1] - times[0] < 0.7
 
 
@@ -73,10 +79,10 @@ def test_leader_rpc_without_a_response_times_out_and_is_no_longer_pending():
     cluster = with_leader_rpc(FakeCluster(3).start(), lambda *_: Deferred())
     one = cluster.followers[0]
     started = cluster.clock.seconds()
-    error = cluster.result(one.node.call_leader("who", b""))
+    error = cluster.result(one.node.rpcs.call_leader("who", b""))
     assert isinstance(error, Unavailable)
     assert 7.0 <= cluster.clock.seconds() - started < 7.3
-    assert len(one.node._leader_requests) == 0
+    assert len(one.node.rpcs) == 0
 
 
 def test_exception_in_a_leader_rpc_handler_is_logged(logged_failures):
@@ -86,7 +92,7 @@ def test_exception_in_a_leader_rpc_handler_is_logged(logged_failures):
     cluster = with_leader_rpc(
         FakeCluster(1, request_timeout_seconds=0.4).start(), broken
     )
-    error = cluster.result(cluster[1].node.call_leader("who", b""))
+    error = cluster.result(cluster[1].node.rpcs.call_leader("who", b""))
     assert error.reason is UnavailableReason.TIMED_OUT
     assert {failure.type for failure in logged_failures} == {ZeroDivisionError}
     logged_failures.clear()
@@ -98,20 +104,22 @@ def test_rpc_fails_if_its_kind_is_unknown_or_a_follower_gets_one_meant_for_a_lea
         (cluster.leader, "does not support"),
         (cluster.followers[0], "lead"),
     ):
-        assert why in str(cluster.result(one.node.rpc_received(b"what", b"")))
+        assert why in str(
+            cluster.result(one.node.peer_events.rpc_received(b"what", b""))
+        )
 
 
 def test_rpc_addressed_to_a_specific_peer_is_served_by_leaders_and_followers_alike():
     cluster = FakeCluster(3).start()
     leader, (one, other) = cluster.leader, cluster.followers
     for member in cluster.all():
-        member.node.register_peer_rpc(
+        member.node.rpcs.register_peer_rpc(
             "how", lambda body, member=member: succeed(b"well " + body)
         )
     for requesting, requested in ((leader, one), (one, other), (other, leader)):
-        response = requesting.node.call_peer(requested.member_id, "how", b"now")
+        response = requesting.node.rpcs.call_peer(requested.member_id, "how", b"now")
         assert cluster.result(response) == b"well now"
-    old = cluster.result(one.node.call_peer(other.member_id, "why", b""))
+    old = cluster.result(one.node.rpcs.call_peer(other.member_id, "why", b""))
     assert isinstance(old, PeerError)
 
 
@@ -123,7 +131,7 @@ def requests():
         transport=None,
         clock=Clock(),
     )
-    return LeaderRequests(context)
+    return PeerRpcs(context)
 
 
 def test_number_of_pending_rpcs_to_the_leader_is_limited(requests):
@@ -170,7 +178,7 @@ def test_leader_only_proposals_are_dropped_on_a_follower_instead_of_being_forwar
     assert leader.node.propose_if_leader("v2", commands)
     cluster.run(1)
     assert value_or_none(follower, "/1") == value_or_none(follower, "/2") == "x"
-    leader.node.transfer_leadership(follower.member_id)
+    leader.node.leadership.transfer(follower.member_id)
     assert not leader.node.propose_if_leader("v2", commands)
     leader.stop()
     assert not leader.node.propose_if_leader("v2", commands)
