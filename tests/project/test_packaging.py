@@ -192,7 +192,11 @@ def compiled_modules():
         if isinstance(item, ast.Assign) and ast.unparse(item.targets[0]) == "COMPILED"
     )
     return {
-        f"{package}/{name}": list((ROOT / "kvd" / package).glob(f"{name}.py"))
+        f"{package}/{name}": [
+            path
+            for path in (ROOT / "kvd" / package).glob(f"{name}.py")
+            if path.name != "__init__.py"
+        ]
         for package, names in compiled.items()
         for name in names.split()
     }
@@ -203,6 +207,20 @@ def test_every_module_listed_for_compilation_exists():
     listed = compiled_modules()
     assert listed
     assert [name for name, files in listed.items() if not files] == []
+
+
+def test_subpackages_of_a_fully_compiled_package_are_compiled_too():
+    """``*`` does not recurse, so a new directory would silently stay interpreted."""
+    listed = compiled_modules()
+    expected = {
+        path
+        for name in listed
+        if name.endswith("/*")
+        for path in (ROOT / "kvd" / name).parent.rglob("*.py")
+        if path.name != "__init__.py"
+    }
+    assert expected
+    assert expected.difference(*listed.values()) == set()
 
 
 def test_compiled_modules_have_no_slice_bounds_with_side_effects():
