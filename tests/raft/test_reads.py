@@ -32,7 +32,7 @@ def make_ready_leader(**config):
 
 def ack_heartbeat(member, *others, number=None):
     """Deliver heartbeat responses for a round, by default the latest."""
-    number = member.state.round if number is None else number
+    number = member.state.heartbeat.round if number is None else number
     for other in others:
         member.step(HeartbeatResponse(1, other, member.raft.term, number))
 
@@ -54,9 +54,9 @@ def test_read_index_waits_for_the_leaders_first_commit_in_its_term():
 def test_read_is_confirmed_only_by_a_heartbeat_round_started_after_it_arrived():
     member = make_ready_leader()
     member.tick()
-    before = member.state.round
+    before = member.state.heartbeat.round
     member.read(7)
-    assert member.state.round == before + 1, "no round was started for it"
+    assert member.state.heartbeat.round == before + 1, "no round was started for it"
     ack_heartbeat(member, 2, 3, number=before)
     assert member.reads == {}, "confirmed by a heartbeat sent before the read"
     ack_heartbeat(member, 9, 2, number=before)
@@ -252,7 +252,7 @@ def test_removed_leader_does_not_count_itself_in_the_quorum_that_confirms_reads(
     assert not member.state.is_voter
     member.read(5)
     take_sent(member)
-    member.step(HeartbeatResponse(1, 2, member.raft.term, member.state.round))
+    member.step(HeartbeatResponse(1, 2, member.raft.term, member.state.heartbeat.round))
     assert member.reads == {}
 
 

@@ -80,6 +80,6 @@ def test_aborted_transfer_appends_nothing_after_the_leaders_removal():
     leader.step(Propose(1, 3, leader.raft.term, ((EntryKind.NORMAL, b"x"),)))
     network.tick(1, count=11)
     assert leader.has_notice("transfer_aborted")
-    assert leader.log.last == leader.raft.leaving_at
+    assert leader.log.last == leader.raft.membership.leaving_index
     rejection = leader.raft.validate_config_change(ConfigChange(REMOVE, 2))
     assert rejection is ConfigChangeRejection.PENDING

@@ -37,7 +37,7 @@ def _is_restoring(run: CheckedRun) -> bool:
 
 
 def _is_leaving(run: CheckedRun) -> bool:
-    return run.ready and run.core.leaving_at > 0
+    return run.ready and run.core.membership.leaving_index > 0
 
 
 def _has_pending_change(run: CheckedRun) -> bool:

@@ -32,6 +32,7 @@ from kvd.testing.memory.net import MemoryReactor
 from kvd.testing.memory.simulation import MemorySimulation
 from kvd.testing.worker import SimulatedWorker
 from tests.simulator.invariants import Violated
+from tests.support.slots import replace_method
 
 SECRET = b"0123456789abcdef"
 SAMPLE_SECONDS = 0.2
@@ -315,7 +316,7 @@ class AutopilotCluster(MemorySimulation):
                 self.on_change(machine)
             return rejection
 
-        parts.raft.propose_config_change = checked
+        replace_method(parts.raft, "propose_config_change", checked)
 
     def _check_change(self, leader, change) -> None:
         own, now = leader.identity.member_id, self.virtual_time.now

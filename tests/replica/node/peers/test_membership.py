@@ -179,7 +179,9 @@ def test_joining_member_connects_to_all_members_in_the_list_it_joined_with():
     newcomer.disk.entries = {1: cluster[1].disk.entries[1]}
     newcomer.disk.hard_state = HardState(term=1, commit=1)
     isolate(cluster, newcomer.start())
-    newcomer.node.driver.raft.established = 1  # Former members are no longer dialed.
+    newcomer.node.driver.raft.membership.established_index = (
+        1  # Former members are no longer dialed.
+    )
     cluster.run(1.0)
     assert [item.member_id for item in newcomer.cluster.members()] == [1]
     assert set(newcomer.link.peers) == {1, 2, 3}
