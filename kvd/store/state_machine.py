@@ -58,25 +58,19 @@ class RequiredSpace(Enum):
     """
     How much disk space must be free for a proposal to be accepted.
 
-    Each value is a divisor of the ``disk-reserve-bytes`` option: 2 means half of it.
+    ``kvd/replica/disk_reserve.py`` has the amounts, which fall in this order.
     """
 
-    FULL = 1
+    FULL = "full"
     """Proposals that add data need all of ``disk-reserve-bytes`` to be free on disk."""
 
-    HALF = 2
-    """
-    Proposals that free space or keep existing clients working need only half of
-    ``disk-reserve-bytes``, at most 32 MiB, to be free on disk.
-    """
+    CLEANUP = "cleanup"
+    """Proposals that free space or keep existing clients working."""
 
-    QUARTER = 4
-    """
-    Proposals that help operators recover, and that clients cannot repeat indefinitely,
-    need only a quarter of ``disk-reserve-bytes``, at most 16 MiB, to be free on disk.
-    """
+    RECOVERY = "recovery"
+    """Proposals that help operators recover, and that clients cannot keep repeating."""
 
-    NOTHING = 0
+    NOTHING = "nothing"
     """
     Proposals that a member makes only once per restart or election are accepted
     regardless of the free disk space.

@@ -16,9 +16,9 @@ from kvd.store.v2.commands import Command, Op, encode_command
 @pytest.mark.parametrize(
     ("name", "body", "expected"),
     [
-        ("v2", encode_command(Command(Op.DELETE, "/a")), RequiredSpace.HALF),
+        ("v2", encode_command(Command(Op.DELETE, "/a")), RequiredSpace.CLEANUP),
         ("cluster", encode_version_request("3.4.0"), RequiredSpace.NOTHING),
-        (checksums.NAME, checksums.CHECK_REQUEST, RequiredSpace.HALF),
+        (checksums.NAME, checksums.CHECK_REQUEST, RequiredSpace.CLEANUP),
         ("of another program", b"", RequiredSpace.FULL),
     ],
 )
@@ -33,7 +33,7 @@ def test_request_is_classified_by_the_state_machine_that_it_names(
 @pytest.mark.parametrize(
     ("kind", "expected"),
     [
-        (EntryKind.CHANGE, RequiredSpace.QUARTER),
+        (EntryKind.CHANGE, RequiredSpace.RECOVERY),
         (EntryKind.NOOP, RequiredSpace.NOTHING),
         (EntryKind.NORMAL, RequiredSpace.FULL),
     ],

@@ -15,7 +15,7 @@ KINDS = [field.name for field in pb.Request.DESCRIPTOR.oneofs_by_name["request"]
 def test_v3_request_needs_the_free_space_that_the_schema_declares(kind):
     body = checkpoint(MARKED) if kind == "lease_checkpoint" else request_of(kind)
     is_allowed = pb.ENTRY_TRAITS[kind].allowed_on_low_disk
-    expected = RequiredSpace.HALF if is_allowed else RequiredSpace.FULL
+    expected = RequiredSpace.CLEANUP if is_allowed else RequiredSpace.FULL
     assert V3().required_space(body) is expected
 
 
@@ -29,7 +29,7 @@ def test_txn_with_a_put_at_any_depth_needs_the_whole_reserve(operation):
 
 def test_checkpoint_needs_a_quarter_of_the_reserve_if_it_only_clears_ttls():
     cleared = pb.LeaseCheckpoint(ID=8)
-    assert V3().required_space(checkpoint(cleared)) is RequiredSpace.QUARTER
+    assert V3().required_space(checkpoint(cleared)) is RequiredSpace.RECOVERY
     assert V3().required_space(checkpoint(cleared, MARKED)) is RequiredSpace.FULL
 
 

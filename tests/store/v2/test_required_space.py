@@ -18,7 +18,7 @@ from kvd.store.v2.auth_codec import (
 from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from kvd.store.v2.machine import V2
 
-FULL, HALF = RequiredSpace.FULL, RequiredSpace.HALF
+FULL, CLEANUP = RequiredSpace.FULL, RequiredSpace.CLEANUP
 
 # A new request type fails its test until it is added to these tables.
 BY_OP = {
@@ -28,16 +28,16 @@ BY_OP = {
     Op.UPDATE: FULL,
     Op.COMPARE_AND_SWAP: FULL,
     Op.IMPORT: FULL,
-    Op.DELETE: HALF,
-    Op.COMPARE_AND_DELETE: HALF,
-    Op.SYNC: HALF,
+    Op.DELETE: CLEANUP,
+    Op.COMPARE_AND_DELETE: CLEANUP,
+    Op.SYNC: CLEANUP,
 }
 BY_CHANGE = {
     PutUser: (PutUser("ann", "hash"), FULL),
     PutRole: (PutRole("ann"), FULL),
-    RemoveUser: (RemoveUser("ann"), HALF),
-    RemoveRole: (RemoveRole("ann"), HALF),
-    SetAuthEnabled: (SetAuthEnabled(False), HALF),
+    RemoveUser: (RemoveUser("ann"), CLEANUP),
+    RemoveRole: (RemoveRole("ann"), CLEANUP),
+    SetAuthEnabled: (SetAuthEnabled(False), CLEANUP),
 }
 
 
@@ -51,7 +51,7 @@ def test_v2_command_needs_the_whole_reserve_unless_it_removes_keys(op):
 
 
 def test_ttl_refresh_needs_half_of_the_reserve():
-    assert space_for(Op.UPDATE, refresh=True) is HALF
+    assert space_for(Op.UPDATE, refresh=True) is CLEANUP
 
 
 @pytest.mark.parametrize("op", [Op.CREATE, Op.CREATE_IN_ORDER])
@@ -61,7 +61,7 @@ def test_refresh_that_creates_a_key_needs_the_full_reserve(op):
 
 def test_compare_and_swap_to_the_same_value_counts_as_a_ttl_refresh_on_a_low_disk():
     """Clients that predate ``refresh=true`` renew their locks this way."""
-    assert space_for(Op.COMPARE_AND_SWAP, "me", prev_value="me") is HALF
+    assert space_for(Op.COMPARE_AND_SWAP, "me", prev_value="me") is CLEANUP
     assert space_for(Op.COMPARE_AND_SWAP, "me", prev_value="you") is FULL
     assert space_for(Op.COMPARE_AND_SWAP, "", prev_index=7) is FULL
 

@@ -36,9 +36,9 @@ def make_guard(reserve_bytes=RESERVE, measure=lambda: None) -> DiskSpaceGuard:
     ("machine", "body", "least"),
     [
         ("v3", request_of("put"), RequiredSpace.FULL),
-        ("v2", encode_command(Command(Op.DELETE, "/a")), RequiredSpace.HALF),
-        ("v3", checkpoint(pb.LeaseCheckpoint(ID=7)), RequiredSpace.QUARTER),
-        (None, b"", RequiredSpace.QUARTER),
+        ("v2", encode_command(Command(Op.DELETE, "/a")), RequiredSpace.CLEANUP),
+        ("v3", checkpoint(pb.LeaseCheckpoint(ID=7)), RequiredSpace.RECOVERY),
+        (None, b"", RequiredSpace.RECOVERY),
         ("cluster", codec.encode_version_request("3.4.0"), RequiredSpace.NOTHING),
     ],
     ids=["put", "delete", "renewal", "membership change", "version"],
@@ -57,7 +57,7 @@ def test_proposal_is_accepted_only_if_the_disk_has_the_free_space_its_type_needs
     for free, passing in (
         (RESERVE, set(RequiredSpace)),
         (RESERVE - 1, set(RequiredSpace) - {RequiredSpace.FULL}),
-        (RESERVE // 2 - 1, {RequiredSpace.QUARTER, RequiredSpace.NOTHING}),
+        (RESERVE // 2 - 1, {RequiredSpace.RECOVERY, RequiredSpace.NOTHING}),
         (RESERVE // 4 - 1, {RequiredSpace.NOTHING}),
     ):
         report_free_space(guard, free)
