@@ -99,7 +99,7 @@ async def _create_root_and_enable(components: Components, password: bytes) -> No
         pb.AuthEnableRequest(),
     ):
         try:
-            await propose(components.quota, Caller(), request)
+            await propose(components.proposer, Caller(), request)
         except RequestRejected as rejected:
             if rejected.rejection not in _HARMLESS:
                 raise

@@ -13,6 +13,7 @@ from kvd.config import Config
 from kvd.frontend.space.quota import Quota
 from kvd.frontend.v3.headers import Headers
 from kvd.frontend.v3.long_responses import LongResponses
+from kvd.frontend.writes import Proposer
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.scheduler import Scheduler
 from kvd.replica.node.node import Node
@@ -32,6 +33,7 @@ class ServiceContext:
     node: Node
     store: V3
     quota: Quota
+    proposer: Proposer
     clock: IReactorTime
     after_reading: AfterReading
     admission: AdmissionControl

@@ -8,7 +8,6 @@ from typing import Any, Final, TypeAlias, cast
 
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.space.quota import Quota
 from kvd.frontend.v3.calls import (
     Caller,
     Encoded,
@@ -20,6 +19,7 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.frontend.v3.quota_costs import entry_cost
+from kvd.frontend.writes import Proposer
 from kvd.store.mvcc.results import ApplyResult, WriteResult
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 from kvd.store.protobuf.messages import ENTRY_KINDS, METHODS, Message, Request
@@ -46,7 +46,7 @@ coroutine_rpcs: Final = partial(build_rpc_table, adapt=coroutine_handler)
 
 
 async def propose(
-    quota: Quota, caller: Caller, request: Message, cost: int | None = None
+    proposer: Proposer, caller: Caller, request: Message, cost: int | None = None
 ) -> ApplyResult:
     """
     Propose a request to Raft on behalf of a caller, and wait until it is applied.
@@ -63,7 +63,7 @@ async def propose(
     body = Request(**fields).SerializeToString() + caller.encode_user_field()
     if cost is None:
         cost = entry_cost(request)
-    applied = await quota.write("v3", body, cost, caller.audit_observer())
+    applied = await proposer.write("v3", body, cost, caller.audit_observer())
     if isinstance(applied.value, ApplyResult):
         return applied.value
     raise RequestRejected(cast(Rejection, applied.value))
@@ -76,7 +76,7 @@ async def serve_write(
     cost: int | None = None,
 ) -> Encoded:
     """Call :func:`propose`, and respond with what the state machine returns."""
-    done = await propose(context.quota, caller, request, cost)
+    done = await propose(context.proposer, caller, request, cost)
     fields = done.value.response if isinstance(done.value, WriteResult) else b""
     return context.headers.encode_header_field(done.revision) + fields
 

@@ -46,6 +46,7 @@ class UiCluster:
             v2=one.v2,
             v3=V3(),
             quota=None,
+            proposer=None,
             auth=None,
             cluster=one.cluster,
             diagnostics=None,

@@ -78,7 +78,7 @@ class SimpleTokens:
             issue.secret = secret  # kvd 1.0 would accept the hash as the token.
         caller = Caller()
         caller.principal = principal
-        done = await propose(self._context.quota, caller, issue)
+        done = await propose(self._context.proposer, caller, issue)
         return secret + cast(str, done.value).removeprefix(issue.secret)
 
     def verify(self, token: str) -> V3Identity | None:
