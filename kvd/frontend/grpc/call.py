@@ -15,7 +15,7 @@ from kvd.frontend.grpc.metadata import (
 )
 from kvd.frontend.grpc.requests import MessageParser
 from kvd.frontend.v3.calls import Caller, ChunkedMessage, Encoded
-from kvd.frontend.v3.life_cycle import Call, ServedMethod
+from kvd.frontend.v3.life_cycle import ServedMethod, V3Call
 from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.net.http2 import frames
 from kvd.net.http2.stream import Http2Stream, StreamReceiver
@@ -40,7 +40,7 @@ class GrpcMethod(StreamReceiver):
         self.bytes_max: Final = bytes_max
 
 
-class GrpcCall(Call):
+class GrpcCall(V3Call):
     """A call on an HTTP/2 stream."""
 
     __slots__ = ("_headers_sent", "_parser", "_stream")
@@ -48,7 +48,7 @@ class GrpcCall(Call):
     def __init__(self, method: GrpcMethod, stream: Http2Stream) -> None:
         # This runs for every request, so it avoids calling cast() and super().
         caller: Caller = stream.headers.context  # type: ignore[assignment]
-        Call.__init__(self, method.served, caller)
+        V3Call.__init__(self, method.served, caller)
         self._parser: Final = method.parser
         self._stream: Final = stream
         self._headers_sent = False

@@ -100,7 +100,7 @@ def test_live_table_refreshes_until_interrupted():
                 unreachable_observation("m2", "[red]x"),
             ]
         )
-        yield top.Screen(rows, ["user [bold]ann"])
+        yield top.TopView(rows, ["user [bold]ann"])
         yield MemberListUnavailable({"http://m1": "nobody"})
         raise KeyboardInterrupt
 
