@@ -67,12 +67,30 @@ def decide_limits(
     """
     Decide the limits of one member.
 
-    History fits the current disk of a majority of the voters, and the peak of each. So
-    a small disk limits it, but another program's files on one disk do not.
+    Every member stores the same data, but their memory and disks differ. If the
+    smallest member set the limits, one resized container could stop all writes, and one
+    briefly full disk could erase the history. If the largest did, the others would run
+    out of space. There are therefore two limits.
 
-    An explicit quota is always enforced. One that is derived from the memory limit or
-    the disk must not stop a healthy cluster. It therefore yields to the quota of a
-    majority of the voters, and to the data that the member has inherited.
+    The *target* decides when history is compacted. It fits this member's configured
+    size, the current disk of a majority of the voters, and the peak of each. So a small
+    disk lowers it, but another program's files on one disk do not.
+
+    The *quota* decides when writes are rejected. An explicit one is always enforced.
+    Otherwise, it is the largest of the size that this member's memory and disk allow,
+    the quota of a majority of the voters, and the next step above inherited data.
+
+    For example, member 1 restarts with less memory, while another program fills the
+    disk of member 3. In MiB::
+
+        member   quota   peak   disk
+           1      100     900    900
+           2      400     900    900
+           3      400     900     50
+
+    Member 1 adopts the majority's quota of 400, so it still accepts writes. Its target
+    is 100, so it compacts earlier. The target would fall to 50 only if a second disk
+    did, or if 50 were the peak of member 3.
 
     :param voters: the last report of each voter, or None if there is none.
     :param configured_bytes: the explicit quota, or the one that the memory allows.
@@ -91,7 +109,7 @@ def decide_limits(
     own = min(configured_bytes, peaks.get(member_id, _of_majority(peaks.values())))
     inherited = previous.inherited_bytes
     if _with_headroom(live_bytes) < own <= inherited:
-        inherited = 0
+        inherited = 0  # The data fits in this member's own quota again.
     quotas = [
         it.quota_bytes if it and id_ != member_id else own for id_, it in voters.items()
     ]
