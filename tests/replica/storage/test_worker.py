@@ -1,5 +1,6 @@
 """The disk worker thread, tested with a queue in place of the reactor."""
 
+import errno
 import select
 import threading
 import time
@@ -99,6 +100,16 @@ def test_disk_jobs_run_in_order_on_a_single_worker_thread(reactor, worker):
     assert fired == list(range(50))
     (thread,) = {ident for _, ident in seen}
     assert thread != threading.get_ident()
+
+
+def test_worker_starts_without_a_free_file_descriptor(reactor, worker, monkeypatch):
+    """The audit log and backups start their workers at any time."""
+
+    def eventfd(*_):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr("os.eventfd", eventfd, raising=False)
+    assert reactor.until(worker.call(lambda: 7)) == 7
 
 
 def test_job_result_is_never_delivered_synchronously(reactor, worker):
