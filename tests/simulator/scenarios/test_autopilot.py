@@ -243,6 +243,23 @@ def test_autopilot_keeps_intact_data_that_the_volume_prevents_it_from_using(numb
     assert not machine.disk.copies()
 
 
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EMFILE])
+def test_autopilot_keeps_intact_data_that_compiled_code_cannot_open(number):
+    def fail(path):
+        try:
+            raise OSError(number, "failed", path)
+        except OSError:
+            raise StorageError("failed", path=path)  # noqa: B904 -- mypyc sets no cause
+
+    cluster = running_cluster()
+    machine = cluster.machines[0]
+    machine.kill()
+    machine.disk.append_to = fail
+    with pytest.raises(StorageError, match="failed"):
+        cluster.run(10)
+    assert not machine.disk.copies()
+
+
 def test_autopilot_keeps_intact_data_on_a_full_volume_and_waits_for_space():
     def fail(path):
         raise OSError(errno.ENOSPC, "failed", path)
