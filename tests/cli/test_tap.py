@@ -425,7 +425,13 @@ def test_twistd_finds_the_plugin():
 @pytest.fixture
 def restore_signal_handlers():
     """Restore the signal handlers and GC thresholds after the test."""
-    numbers = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+    numbers = (
+        signal.SIGTERM,
+        signal.SIGINT,
+        signal.SIGHUP,
+        signal.SIGUSR1,
+        signal.SIGUSR2,
+    )
     before = {number: signal.getsignal(number) for number in numbers}
     thresholds = gc.get_threshold()
     yield

@@ -115,7 +115,13 @@ def restore_process(monkeypatch):
     switch, thresholds = sys.getswitchinterval(), gc.get_threshold()
     observers = list(globalLogPublisher._observers)
     callbacks = list(gc.callbacks)
-    numbers = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+    numbers = (
+        signal.SIGTERM,
+        signal.SIGINT,
+        signal.SIGHUP,
+        signal.SIGUSR1,
+        signal.SIGUSR2,
+    )
     handlers = {number: signal.getsignal(number) for number in numbers}
     yield
     sys.setswitchinterval(switch)
@@ -169,6 +175,17 @@ def test_signal_received_before_the_reactor_starts_stops_it_once_it_is_running(
     assert reactor.stops == 1
     os.kill(os.getpid(), signal.SIGTERM)
     assert exit_statuses == []
+
+
+@pytest.mark.usefixtures("restore_process")
+@pytest.mark.parametrize("number", [signal.SIGUSR1, signal.SIGUSR2])
+@pytest.mark.parametrize(
+    ("before", "after"), [(signal.SIG_DFL, signal.SIG_IGN), (print, print)]
+)
+def test_user_signal_is_ignored_unless_twistd_handles_it(number, before, after):
+    signal.signal(number, before)
+    Standalone(FakeReactor()).starting()
+    assert signal.getsignal(number) == after
 
 
 @pytest.mark.usefixtures("restore_process")
