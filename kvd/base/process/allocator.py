@@ -10,6 +10,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from kvd.base.disk import lacks_descriptors
+
 LARGE_BYTES: Final = 2 << 20
 """
 Allocations of at least this size use mmap, so freeing them releases the memory.
@@ -100,11 +102,13 @@ def malloc_trim() -> None:
 
 
 def resident_bytes() -> int:
-    """Return the resident set size of this process in bytes."""
+    """Return the resident set size of this process in bytes, or 0 if unknown."""
     try:
         with open("/proc/self/statm", encoding="ascii") as statm:
             return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     # Only Linux has /proc/self/statm. Elsewhere, fall back to the peak resident size.
-    except OSError:
+    except OSError as error:
+        if lacks_descriptors(error):
+            return 0  # An old peak would make the member close connections.
         unit_bytes = 1 if sys.platform == "darwin" else 1024
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit_bytes

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import zlib
+from collections.abc import Iterator
 from functools import cached_property
 from hashlib import sha256
 from pathlib import Path
@@ -78,13 +79,20 @@ class StaticFile:
         return Response(200, headers, self._gzipped_body, cors=False)
 
 
+def _list_files(directory: Path) -> Iterator[Path]:
+    # Since Python 3.12, rglob() hides errors. A brief lack of file descriptors would
+    # leave the web UI without files until the next restart.
+    for path in directory.iterdir():
+        yield from _list_files(path) if path.is_dir() else [path]
+
+
 class StaticFiles:
     """Serves the static files of the web UI below ``/ui/``."""
 
     def __init__(self) -> None:
         self._files = {  # the static files, by URL path relative to /ui/
             path.relative_to(STATIC_DIRECTORY).as_posix(): StaticFile(path)
-            for path in STATIC_DIRECTORY.rglob("*")
+            for path in _list_files(STATIC_DIRECTORY)
             if path.is_file()
         }
 

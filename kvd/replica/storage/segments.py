@@ -17,7 +17,7 @@ import attrs
 from zlib_ng.zlib_ng import crc32
 
 from kvd.base.atomic_file import TEMPORARY
-from kvd.base.disk import ReadableDisk
+from kvd.base.disk import ReadableDisk, lacks_descriptors
 from kvd.errors import CorruptionError, StorageError
 from kvd.raft.messages import HardState
 from kvd.replica.storage.data_dir import Identity, storage_error_from
@@ -156,6 +156,8 @@ class BufferedFile:
         try:
             data = self._disk.read(self.path, offset, size)
         except OSError as error:
+            if lacks_descriptors(error):
+                raise storage_error_from(error, self.path) from error
             why = error.strerror or str(error)
             raise StorageError(why, path=self.path, offset=offset) from error
         if len(data) != size:

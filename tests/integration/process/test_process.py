@@ -347,6 +347,30 @@ def test_connection_flood_leaves_file_descriptors_for_the_wal(started, tmp_path)
     assert "Traceback" not in server.final_log()
 
 
+def test_member_serves_through_a_shortage_of_file_descriptors(started, tmp_path):
+    options = {"segment-bytes": 65_536, "snapshot-count": 10}
+    server = single_member(Implementation.KVD, tmp_path, **options)
+    started.append(server)
+    start_all([server])
+    form = {"Content-Type": "application/x-www-form-urlencoded"}
+    writer = HTTPConnection("127.0.0.1", server.port, timeout=WAIT_TIMEOUT_SECONDS)
+    with contextlib.closing(writer):
+        writer.request("GET", "/version")
+        writer.getresponse().read()
+        soft, hard = resource.prlimit(server.pid, resource.RLIMIT_NOFILE)
+        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (0, hard))
+        for number in range(20):
+            writer.request("PUT", f"/v2/keys/{number}", "value=" + "x" * 20_000, form)
+            response = writer.getresponse()
+            response.read()
+            assert response.status == 201
+        server.wait_for_log("ulimit -n")
+        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (soft, hard))
+    server.wait_for_log("saved the snapshot")
+    assert put(server, "/fine", 1)
+    assert "Traceback" not in server.final_log()
+
+
 class ServerWithFewDescriptors(Server):
     """A member that starts with a limit of 256 file descriptors."""
 
@@ -414,7 +438,8 @@ class BlockedStartup:
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_during_early_startup_exits_silently(tmp_path, number):
     beginning = BlockedStartup(tmp_path)
-    beginning.process.send_signal(signal.SIGHUP)  # ignored during startup
+    for ignored in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+        beginning.process.send_signal(ignored)
     beginning.process.send_signal(number)
     assert beginning.ended() == (b"", 0)
 
