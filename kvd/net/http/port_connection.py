@@ -22,6 +22,10 @@ class PortConnection(Protocol):
         """The number of responses that have been completed on this connection."""
 
     @property
+    def has_requests(self) -> bool:
+        """Whether any request is open, even a watch. This takes constant time."""
+
+    @property
     def has_request_in_progress(self) -> bool:
         """Whether a complete request is waiting for all or part of its response."""
 

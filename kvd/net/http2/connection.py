@@ -307,6 +307,11 @@ class Http2Connection:
         return self._layer.responses_sent
 
     @property
+    def has_requests(self) -> bool:
+        """Whether any stream is open, even a watch."""
+        return bool(self._layer.streams)
+
+    @property
     def has_request_in_progress(self) -> bool:
         """Whether a request is being served, excluding ones that wait for an event."""
         return self._layer.has_request_in_progress

@@ -337,3 +337,20 @@ def test_idle_http2_connection_makes_way_for_a_health_check(start_member):
     probe = member.connect("balancer")
     assert probe.client.protocol in member.site.connections
     assert member.site._rejected & {client.client.protocol for client in idle}
+
+
+@pytest.mark.parametrize("has_auth", [False, True])
+def test_leaked_http2_connections_displace_each_other_instead_of_watches(
+    start_member, has_auth
+):
+    member = start_member(connections_max=8)
+    token = member.enable_auth() if has_auth else ""
+    watchers = [member.connect("host", token=token) for _ in range(3)]
+    for watcher in watchers:
+        watcher.start("Watch", WATCH)
+    for _ in range(15):
+        leaked = member.connect("host", token=token)
+        call = leaked.start("Range", pb.RangeRequest(key=b"a"))
+        member.settle()
+        assert call.status == 0
+    assert {it.client.protocol for it in watchers} <= member.site.connections
