@@ -29,8 +29,8 @@ from tests.support.polling import until
 # responses comparable.
 ADVERTISED_PEER_URL = "http://127.0.0.1:12380"
 ADVERTISED_CLIENT_URL = "http://127.0.0.1:12379"
-# Members hash passwords at a low priority. At the default cost, a login on a busy
-# machine can take longer than a client's timeout.
+# At the default cost, a login on an overloaded test machine can take longer than a
+# client's timeout.
 CHEAP_PASSWORDS: Final = {"bcrypt-cost": 4}
 
 

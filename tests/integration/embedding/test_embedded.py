@@ -49,7 +49,7 @@ def configurations(directory):
                 initial_cluster=tuple(peers.items()),
                 heartbeat_interval=50,
                 election_timeout=500,
-                bcrypt_cost=4,  # On a busy machine, low-priority hashing can time out.
+                bcrypt_cost=4,  # The default cost would only slow the tests down.
             )
         )
     return made

@@ -5,6 +5,7 @@ Tests that acknowledged v2 auth changes take effect on all members of a real clu
 from __future__ import annotations
 
 import json
+import os
 import threading
 from base64 import b64encode
 from http.client import HTTPConnection
@@ -12,7 +13,7 @@ from http.client import HTTPConnection
 import pytest
 
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
-from tests.support.servers import HOST
+from tests.support.servers import HOST, Implementation, single_member, start_all
 
 READER = {
     "role": "reader",
@@ -170,3 +171,18 @@ def test_passwords_never_appear_in_logs_or_data_files(make_cluster):
             data = path.read_bytes()
             assert not [item for item in clear if item in data], path
     assert looked_at > 3
+
+
+@pytest.mark.parametrize("increment", [0, 5])
+def test_passwords_are_hashed_just_below_the_priority_of_the_reactor(
+    request, tmp_path, increment
+):
+    """At a niceness of 10, busy neighbors made every login time out."""
+    server = single_member(Implementation.KVD, tmp_path)
+    request.addfinalizer(server.kill)
+    start_all([server])
+    os.setpriority(os.PRIO_PROCESS, server.pid, os.nice(0) + increment)
+    assert put(server, "users", {"user": "root", "password": "pw"}) == 201
+    threads = map(int, os.listdir(f"/proc/{server.pid}/task"))
+    lowest = max(os.getpriority(os.PRIO_PROCESS, thread) for thread in threads)
+    assert lowest == min(os.nice(0) + increment + 3, 19)
