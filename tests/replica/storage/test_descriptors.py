@@ -101,16 +101,19 @@ def test_snapshot_that_cannot_be_opened_is_not_lost(storage):
     assert storage.read_snapshot() == (meta_at(3), b"content")
 
 
-def test_recovery_without_descriptors_reports_no_corruption(storage):
+@pytest.mark.parametrize("directory", [WAL, SNAP])
+def test_recovery_without_descriptors_reports_no_corruption(storage, directory):
+    storage.write_snapshot(meta_at(2))
     storage.disk.restart()
     read = storage.disk.read
 
-    def read_all_but_the_wal(path, offset, size):
-        if path.startswith(WAL):
+    def read_or_fail(path, offset, size):
+        # The short reads that recognize etcd's files come first.
+        if path.startswith(directory) and size > 64:
             raise NO_DESCRIPTOR
         return read(path, offset, size)
 
-    storage.disk.read = read_all_but_the_wal
+    storage.disk.read = read_or_fail
     with pytest.raises(OutOfDescriptors, match="ulimit -n"):
         storage.recover()
 
