@@ -7,46 +7,13 @@ import pytest
 from kvd.errors import WatchersFailed
 from kvd.store.mvcc import watchers
 from kvd.store.mvcc.intervals import interval
-from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
+from kvd.store.mvcc.records import mod_revision_of
 from kvd.store.mvcc.watchers import prefix_range_end
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
 
 from .conftest import Subject
-
-
-class RecordingWatcher:
-    """A watcher that records the changes that it receives."""
-
-    def __init__(self, subject, key, end=b"", *, position=None, accepts=True):
-        self.accepts = accepts
-        self.received = []
-        self.then = lambda: None
-        self.watcher = subject.v3.watchers.watch(
-            interval(key, end),
-            position=position or subject.v3.revision + 1,
-            callback=self.on_changes,
-        )
-
-    def on_changes(self, changes, _revision):
-        if self.accepts:
-            self.received += [
-                f"{'-' if is_deletion(item) else '+'}{key_of(item).decode()}"
-                f"{mod_revision_of(item)}"
-                for item in changes
-            ] or ["compacted"]
-            self.then()
-        return self.accepts
-
-
-def put(subject, *keys):
-    puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in keys]
-    subject.txn(success=puts)
-
-
-def deliver_all(subject):
-    while subject.v3.publish() or subject.v3.watchers.notify_unsynced():
-        pass
+from .watcher_helpers import RecordingWatcher, deliver_all, put
 
 
 @pytest.mark.parametrize(
