@@ -20,6 +20,7 @@ from collections.abc import Callable, Hashable, Iterator
 from itertools import islice
 from typing import Final, TypeAlias
 
+from kvd.store.mvcc.history_skipper import HistorySkipper
 from kvd.store.mvcc.interval_tree import IntervalTree
 from kvd.store.mvcc.intervals import Interval
 from kvd.store.mvcc.records import key_of, mod_revision_of
@@ -216,13 +217,17 @@ class WatcherGroup:
     A group of watchers that advance through the store's revisions together.
 
     :param matches_max: see :data:`MATCHES_MAX`.
+    :param skipper: lets the group skip revisions, or None to read all of them.
     :ivar position: the next revision to match against the watchers.
     :ivar first_undelivered: the oldest revision that a watcher's callback could not
         accept. The state machine reads and resets this after each batch.
     """
 
-    def __init__(self, position: int, *, matches_max: int) -> None:
+    def __init__(
+        self, position: int, *, matches_max: int, skipper: HistorySkipper | None = None
+    ) -> None:
         self.position = position
+        self._skipper: Final = skipper
         self._matches_max: Final = matches_max
         self.first_undelivered = NEVER
         self._index = _WatcherIndex()
@@ -260,10 +265,17 @@ class WatcherGroup:
     def add(self, watcher: Watcher) -> None:
         """Add a watcher to this group. Check :meth:`can_add_watcher` first."""
         self._index.add(watcher)
+        if self._skipper is not None:
+            self._skipper.add(watcher.key_range)
 
     def remove(self, watcher: Watcher) -> bool:
-        """Remove a canceled watcher; return False if it is absent."""
-        return self._index.remove(watcher)
+        """Remove a canceled or paused watcher; return False if it is absent."""
+        if not self._index.remove(watcher):
+            return False
+        skipper, key_range = self._skipper, watcher.key_range
+        if skipper is not None and not self._index.watchers_of_interval(key_range):
+            skipper.remove(key_range)
+        return True
 
     def all(self) -> list[Watcher]:
         """Return all watchers of the group, in no particular order."""
@@ -325,7 +337,7 @@ class WatcherGroup:
         """
         Queue the next revisions' changes for their watchers, up to ``matches_max``.
         """
-        budget = self._matches_max
+        budget, skipper = self._matches_max, self._skipper
         # If the previous call stopped in the middle of a revision, queue only the rest
         # of that revision, and then deliver the batch.
         is_finishing = self._unmatched_changes is not None
@@ -335,6 +347,13 @@ class WatcherGroup:
                 if not store.log.first <= self.position <= store.revision:
                     return
                 changes = store.log.at(self.position)
+                if skipper is not None:
+                    count = 1 if isinstance(changes, bytes) else len(changes)
+                    cost = skipper.look_ahead(store, self.position, count)
+                    if cost:
+                        budget -= cost
+                        self.position = max(self.position, skipper.next_revision)
+                        continue
                 if isinstance(changes, bytes):
                     budget -= self._queue_change(changes, is_required=False)
                     self.position += 1
@@ -366,7 +385,10 @@ class WatcherGroup:
         """
         size = len(change)
         cost = 1 + (size >> 10)
-        for key_range in self._index.intervals_containing(key_of(change)):
+        key_ranges = self._index.intervals_containing(key_of(change))
+        if not key_ranges and self._skipper is not None:
+            self._skipper.credit += 1
+        for key_range in key_ranges:
             delivery = self._queued.get(key_range)
             if delivery is None:
                 delivery = self._queued[key_range] = _Delivery()
@@ -411,7 +433,7 @@ class WatcherGroup:
         if callback is None:  # The watcher was canceled after this delivery started.
             return
         if not changes:
-            self._index.remove(watcher)
+            self.remove(watcher)
         elif watcher.position > self._first_queued:
             first = bisect_left(changes, watcher.position, key=mod_revision_of)
             if first == len(changes):
@@ -420,7 +442,7 @@ class WatcherGroup:
         if not callback(changes, self.position - 1) and changes:
             watcher.position = mod_revision_of(changes[0])
             self.first_undelivered = min(self.first_undelivered, watcher.position)
-            self._index.remove(watcher)
+            self.remove(watcher)
 
 
 class UnsyncedWatchers:
@@ -459,6 +481,7 @@ class UnsyncedWatchers:
             self.group = WatcherGroup(
                 min([watcher.position for watcher in watchers]),
                 matches_max=self._matches_max,
+                skipper=HistorySkipper(),
             )
             for watcher in watchers:
                 self.group.add(watcher)
