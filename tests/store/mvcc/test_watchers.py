@@ -150,7 +150,8 @@ def test_watcher_can_be_canceled_while_catching_up():
         subject.put(b"a")
     deliver_all(subject)
     recorders = RecordingWatcher(subject, b"a", position=2)
-    assert subject.v3.watchers.notify_unsynced()
+    while not recorders.received:
+        assert subject.v3.watchers.notify_unsynced()
     subject.v3.watchers.cancel(recorders.watcher)
     deliver_all(subject)
     assert recorders.received == ["+a2"]
