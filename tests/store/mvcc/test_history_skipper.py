@@ -116,3 +116,13 @@ def test_new_watchers_read_no_history_and_catch_up_in_bounded_batches(work):
     assert not work
     assert subject.v3.watchers.notify_unsynced()
     assert work == {"lookups": 2}
+
+
+def test_only_the_large_revision_that_changed_a_watched_key_is_scanned(subject, work):
+    for key in (b"b", b"a", b"b"):
+        put(subject, key, *[b"z%d" % number for number in range(99)])
+    subject.v3.publish()
+    recorder = RecordingWatcher(subject, b"a", position=2)
+    deliver_all(subject)
+    assert recorder.received == ["+a3"]
+    assert work == {"lookups": 2, "scanned": 100}
