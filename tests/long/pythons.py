@@ -24,6 +24,7 @@ USER_SETTINGS = {
     "ETCDCTL_ENDPOINTS": NOWHERE,
     "KVD_CONFIG_FILE": "/missing.yml",
     "KVCTL_USER": "me:secret",
+    "TERM": "dumb",
     "http_proxy": NOWHERE,
     "HTTPS_PROXY": NOWHERE,
     "grpc_proxy": NOWHERE,

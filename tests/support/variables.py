@@ -25,6 +25,7 @@ def remove_user_settings() -> None:
         elif _SETTING.fullmatch(name):
             del os.environ[name]
     os.environ.setdefault(_SAVED_PROXIES, json.dumps(proxies))
+    os.environ["TERM"] = "xterm"  # A dumb terminal gets no progress bars.
 
 
 def download_environment() -> dict[str, str]:
