@@ -53,7 +53,7 @@ class ClusterService:
         if stays_learner and self._cluster.feature_level >= LEARNER_LIMIT:
             learners_max = self._context.config.max_learners
         added = _raise_if_rejected(
-            await self._audited_membership(caller).add(
+            await self._membership_for(caller).add(
                 peer_urls, stays_learner=stays_learner, learners_max=learners_max
             )
         )
@@ -73,7 +73,7 @@ class ClusterService:
     async def member_remove(
         self, caller: Caller, request: pb.MemberRemoveRequest
     ) -> Encoded:
-        _raise_if_rejected(await self._audited_membership(caller).remove(request.ID))
+        _raise_if_rejected(await self._membership_for(caller).remove(request.ID))
         return self._member_list_response(pb.MemberRemoveResponse)
 
     async def member_update(
@@ -81,21 +81,21 @@ class ClusterService:
     ) -> Encoded:
         peer_urls = _parse_peer_urls(request.peerURLs)
         _raise_if_rejected(
-            await self._audited_membership(caller).update_peer_urls(
-                request.ID, peer_urls
-            )
+            await self._membership_for(caller).update_peer_urls(request.ID, peer_urls)
         )
         return self._member_list_response(pb.MemberUpdateResponse)
 
-    async def member_list(self, _: Caller, request: pb.MemberListRequest) -> Encoded:
+    async def member_list(
+        self, caller: Caller, request: pb.MemberListRequest
+    ) -> Encoded:
         if request.linearizable:
-            await self._context.node.read_index()
+            await self._context.node.read_index(caller.timing)
         return self._member_list_response(pb.MemberListResponse)
 
     async def member_promote(
         self, caller: Caller, request: pb.MemberPromoteRequest
     ) -> Encoded:
-        await self._context.node.read_index()
+        await self._context.node.read_index(caller.timing)
         record = self._cluster.member(request.ID)
         if record is None:
             raise RequestRejected(rpc_errors.MEMBER_NOT_FOUND)
@@ -104,11 +104,11 @@ class ClusterService:
         # Otherwise, Raft would ask the client to retry until the replica has caught up.
         if record.is_read_replica:
             raise RequestRejected(rpc_errors.READ_REPLICA)
-        _raise_if_rejected(await self._audited_membership(caller).promote(request.ID))
+        _raise_if_rejected(await self._membership_for(caller).promote(request.ID))
         return self._member_list_response(pb.MemberPromoteResponse)
 
-    def _audited_membership(self, caller: Caller) -> Membership:
-        return self._membership.with_observer(caller.audit_observer())
+    def _membership_for(self, caller: Caller) -> Membership:
+        return self._membership.for_request(caller.audit_observer(), caller.timing)
 
     def _member_list_response(
         self, kind: Callable[..., pb.Message], **others: pb.Member

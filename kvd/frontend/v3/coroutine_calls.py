@@ -63,7 +63,9 @@ async def propose(
     body = Request(**fields).SerializeToString() + caller.encode_user_field()
     if cost is None:
         cost = entry_cost(request)
-    applied = await proposer.write("v3", body, cost, caller.audit_observer())
+    applied = await proposer.write(
+        "v3", body, cost, caller.audit_observer(), caller.timing
+    )
     if isinstance(applied.value, ApplyResult):
         return applied.value
     raise RequestRejected(cast(Rejection, applied.value))

@@ -17,6 +17,8 @@ class RequestTiming:
                      queued                 replicating                executing,
                                                                        or queued
 
+    If a request waits for Raft several times, only its first wait is recorded.
+
     :ivar started_at: when the request was ready to run.
     :ivar submitted_at: when it began to wait for Raft; negative if it has not.
     :ivar confirmed_at: when that wait ended; negative if it has not.

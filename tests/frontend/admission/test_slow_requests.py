@@ -1,10 +1,16 @@
 """The slow-request log, through every API of a member on a simulated clock."""
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.logger import formatEvent, globalLogPublisher
 
+from kvd.frontend.passwords.checks import PasswordChecks
+from kvd.frontend.v3.lease.sharing import FIRST_SHARED_ID
 from kvd.net.admission.slow_requests import LINES_PER_SECOND_MAX
+from kvd.net.admission.timing import RequestTiming
+from kvd.server.service import KvdService
 from kvd.store.protobuf import messages as pb
+from tests.support.audit_lines import AuditLines
 from tests.support.client_port import Client
 
 PUT = pb.PutRequest(key=b"/k", value=b"secret")
@@ -58,6 +64,9 @@ RANGE_TXN = pb.TxnRequest(
     compare=[pb.Compare(key=b"a", range_end=b"b")],
     success=[pb.RequestOp(request_put=PUT)],
 )
+READ_TXN = pb.TxnRequest(
+    success=[pb.RequestOp(request_range=pb.RangeRequest(key=b"a"))]
+)
 THROUGH_RAFT = [
     (grpc("Put", PUT), "/etcdserverpb.KV/Put", "'/k'"),
     (grpc("Range", pb.RangeRequest(key=b"a", range_end=b"b")), "Range", "['a', 'b')"),
@@ -67,6 +76,20 @@ THROUGH_RAFT = [
     (gateway("kv/range", key=b"/k", revision=99), "Range", "'/k'"),
     (v2(V2_PUT), "v2 PUT", "'/k'"),
     (v2(V2_GET.format("true")), "v2 QGET", "'/k'"),
+    (grpc("Txn", READ_TXN), "Txn", "'a'"),
+    *[
+        (grpc(method, getattr(pb, f"{method}Request")(**fields)), method, "no keys")
+        for method, fields in {
+            "Alarm": {},
+            "AuthStatus": {},
+            "Authenticate": {},
+            "LeaseGrant": {"TTL": 60},
+            "LeaseRevoke": {"ID": FIRST_SHARED_ID},
+            "MemberList": {"linearizable": True},
+            "MemberPromote": {"ID": 1},
+        }.items()
+    ],
+    (grpc("UserList", pb.AuthUserListRequest()), "UserList", "no keys"),
 ]
 
 
@@ -129,6 +152,61 @@ def test_slow_request_log_attributes_a_slow_state_machine_apply_to_execution(
     assert [phases(event) for event in slow] == [[0, 100, 300]]
 
 
+def test_audited_calls_on_one_connection_are_timed_separately(
+    start_member, slow, monkeypatch, tmp_path
+):
+    lines = AuditLines(tmp_path)
+    monkeypatch.setattr(KvdService, "_create_audit_log", lambda _: lines.log)
+    member = start_member(audit_log="audit.log")
+    client = member.connect("10.0.0.7")
+    member.connect = lambda _address: client
+    for seconds in (0.4, 0.6):
+        grpc("Put", PUT)(member)
+        finish_after(member, seconds)
+        member.wait(1)
+    assert [phases(event) for event in slow] == [[0, 400, 0], [0, 600, 0]]
+
+
+def test_slow_membership_change_is_attributed_to_replication(start_member, slow):
+    member = start_member()
+    request = pb.MemberUpdateRequest(
+        ID=member.components.node.member_id, peerURLs=["http://10.0.0.1:2380"]
+    )
+    grpc("MemberUpdate", request)(member)
+    finish_after(member, 0.4)
+    assert [phases(event) for event in slow] == [[0, 400, 0]]
+
+
+@pytest.mark.parametrize("second", ["read", "write"])
+def test_second_wait_for_raft_does_not_erase_the_first(start_member, second):
+    member = start_member()
+    components = member.components
+    timing = RequestTiming(
+        member.admission.scheduler.background, member.clock.seconds()
+    )
+    components.node.read_index(timing)
+    finish_after(member, 0.4)
+    if second == "read":
+        components.node.read_index(timing)
+    else:
+        body = pb.Request(put=PUT).SerializeToString()
+        components.proposer.write("v3", body, 0, None, timing)
+    finish_after(member, 0.1)
+    assert timing.confirmed_at - timing.submitted_at == pytest.approx(0.4)
+
+
+def test_wait_for_raft_after_a_password_hash_is_attributed_to_replication(
+    start_member, slow, monkeypatch
+):
+    member, hashed = start_member(), Deferred()
+    monkeypatch.setattr(PasswordChecks, "run", lambda *_: hashed)
+    grpc("UserAdd", pb.AuthUserAddRequest(name="ann", password="secret"))(member)
+    finish_after(member, 0.1)
+    hashed.callback("aGFzaA==")
+    finish_after(member, 0.3)
+    assert [phases(event) for event in slow] == [[100, 300, 0]]
+
+
 def test_slow_write_is_logged_even_if_its_client_disconnects_before_it_commits(
     start_member, slow
 ):
@@ -146,6 +224,7 @@ def test_slow_request_line_names_the_user_and_escapes_a_long_key(start_member, s
     finish_after(member, 0.4)
     (line,) = map(formatEvent, slow)
     assert "by 'user root' from 10.0.0.7 took 400 ms" in line
+    assert phases(slow[0]) == [0, 400, 0]
     assert line.isprintable()
     assert len(line) < 400
 

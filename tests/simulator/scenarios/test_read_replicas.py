@@ -99,10 +99,10 @@ def test_read_replica_that_restarts_without_its_option_warns_and_keeps_its_role(
 def test_simulator_finds_a_read_replica_that_skips_the_read_index(monkeypatch):
     read_index = Node.read_index
 
-    def local_on_replicas(self):
+    def local_on_replicas(self, timing=None):
         if self._settings.is_read_replica:
             return succeed(self.applied_index)
-        return read_index(self)
+        return read_index(self, timing)
 
     monkeypatch.setattr(Node, "read_index", local_on_replicas)
     expect(

@@ -8,6 +8,7 @@ from functools import partial
 from twisted.internet.defer import Deferred, fail
 
 from kvd.errors import ReconfigurationRejected, Unavailable, UnavailableReason
+from kvd.net.admission.timing import RequestTiming
 from kvd.raft.messages import ConfigChange, ConfigChangeKind, ConfigChangeRejection
 from kvd.replica.apply.request import RequestId, add_request_id_to_change
 from kvd.replica.interfaces import AppliedResult, ApplyObserver
@@ -44,7 +45,10 @@ class ConfigChanges:
         self._unavailable_reason = unavailable_reason
 
     def propose(
-        self, change: ConfigChange, observer: ApplyObserver | None = None
+        self,
+        change: ConfigChange,
+        observer: ApplyObserver | None = None,
+        timing: RequestTiming | None = None,
     ) -> Deferred[AppliedResult]:
         """
         Propose a membership change. Fires once this member has applied it.
@@ -72,7 +76,9 @@ class ConfigChanges:
         except Unavailable as error:
             return fail(error)
         result = deferred_result(
-            partial(self._proposals.add_result_listener, request_id, now=now)
+            partial(
+                self._proposals.add_result_listener, request_id, now=now, timing=timing
+            )
         )
         if result.called:
             return result
