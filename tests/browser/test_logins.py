@@ -144,12 +144,14 @@ def test_only_a_named_origin_can_use_the_login(logged_in, login, foreign, named)
         assert "private" in page.evaluate(read, f"{url}/v2/keys/a")
 
 
-@pytest.mark.parametrize("login", ["certificate", "avatar", "session", "basic"])
+@pytest.mark.parametrize(
+    "login", ["certificate", "avatar", "session", "basic", "remote"]
+)
 def test_user_follows_a_link_to_the_ui_and_edits_a_v3_key(logged_in, login, foreign):
     page, url, _ = logged_in
     page.goto(foreign)
     page.evaluate("(url) => { location = url }", f"{url}/ui/#/v3/anna/a")
-    if login == "basic":
+    if login in {"basic", "remote"}:
         page.get_by_label("User name").fill("anna")
         page.get_by_label("Password").fill("secret")
         page.get_by_label("Password").press("Enter")
@@ -163,6 +165,27 @@ def test_user_follows_a_link_to_the_ui_and_edits_a_v3_key(logged_in, login, fore
     page.get_by_role("button", name="Save").click()
     expect(page.locator("#keys .lines")).to_have_text(login)
     assert page.wait_for_event("response", lambda it: "api/status" in it.url).ok
+
+
+def test_foreign_page_cannot_use_the_login_of_a_site_with_a_remote_member(
+    browser, tmp_path, foreign
+):
+    with (
+        guarded_site(tmp_path, cors="*") as site,  # Only the guard protects the data.
+        browser.new_context() as context,
+        Client([site.url]) as client,
+    ):
+        put(site, "/a", "private")
+        put_v3(site, {"anna/a": "private"})
+        page, url = context.new_page(), site.mount("remote")
+        page.set_default_timeout(WAIT_MS)
+        page.goto(f"{url}/version".replace("//", "//anna:secret@"))
+        page.goto(f"{url}/v2/keys/a")
+        assert page.evaluate(ATTACK, [url, "own"]) == ["cache", "v2", "v3"]
+        page.goto(foreign)
+        assert page.evaluate(ATTACK, [url, "foreign"]) == []
+        assert client.get("own") is not None
+        assert client.get("foreign") is None
 
 
 @pytest.mark.parametrize("login", ["certificate"])

@@ -3,6 +3,7 @@ A host application that mounts its member behind several kinds of login.
 
 ``/avatar`` and ``/basic`` have a Basic guard, and ``/session`` needs the cookie that
 ``/login`` sets for anna. Only ``/basic`` does not pass the user on to the member.
+``/remote`` is like ``/basic``, but forwards to the member's client port.
 """
 
 from __future__ import annotations
@@ -14,21 +15,22 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
+from urllib.parse import urlsplit
 
 from klein import Klein
 from twisted.cred.checkers import InMemoryUsernamePasswordDatabaseDontUse
 from twisted.cred.portal import Portal
-from twisted.internet import task
+from twisted.internet import endpoints, task
 from twisted.internet.defer import Deferred
 from twisted.web import guard, pages
 from twisted.web.resource import IResource
 from twisted.web.server import Site
 
 from kvd.api import Config, KvdService
-from kvd.embedding import resource
+from kvd.embedding import remote_resource, resource
 from kvd.testing.servers import HOST, Server, ServerLocation, free_ports
 
-PASSWORDS = {"avatar": "only-the-hosts", "basic": "secret"}
+PASSWORDS = {"avatar": "only-the-hosts", "basic": "secret", "remote": "secret"}
 """Anna's password for each guard. The password of all kvd users is ``secret``."""
 
 
@@ -78,12 +80,15 @@ def main(reactor, config_file: str, port: str) -> Deferred[None]:
     options = json.loads(Path(config_file).read_text())
     config = Config(data_dir="data", bcrypt_cost=4, **options)
     member, app = KvdService(reactor=reactor, config=config), Klein()
+    address = urlsplit(options["listen_client_urls"]).netloc
+    endpoint = endpoints.clientFromString(reactor, f"tcp:{address}")
+    remote = remote_resource(reactor, endpoint)
 
-    @app.route("/<any(avatar, basic):name>/", branch=True)
+    @app.route("/<any(avatar, basic, remote):name>/", branch=True)
     def guarded(_request, name):
         def request_avatar(user, *_):
             avatar = resource(member, user=user if name == "avatar" else None)
-            return IResource, avatar, lambda: None
+            return IResource, remote if name == "remote" else avatar, lambda: None
 
         users = InMemoryUsernamePasswordDatabaseDontUse(anna=PASSWORDS[name].encode())
         portal = Portal(SimpleNamespace(requestAvatar=request_avatar), [users])
