@@ -25,9 +25,9 @@ from kvd.client.errors import (
     RequestRejected,
     Unacknowledged,
 )
-from kvd.client.http_transport import ClientRequest
 from kvd.client.limits import Limits
 from kvd.client.tls import TLS
+from kvd.client.transport.http_transport import ClientRequest
 from kvd.client.values import Member
 
 __all__ = [

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from kvd.client import ClientRequest, Limits
-from kvd.client.endpoints import normalize_endpoints
+from kvd.client.transport.endpoints import normalize_endpoints
 from kvd.client.v2 import Client
 from kvd.client.v3 import Client as V3Client
 from kvd.embedding.inprocess import ENDPOINT, InProcess

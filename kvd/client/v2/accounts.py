@@ -9,8 +9,8 @@ from urllib.parse import quote
 from twisted.internet.defer import Deferred
 
 from kvd.client.errors import RequestRejected
-from kvd.client.failover import Failover
-from kvd.client.http_transport import ClientRequest, json_request
+from kvd.client.transport.failover import Failover
+from kvd.client.transport.http_transport import ClientRequest, json_request
 from kvd.client.v2.parsers import (
     expect_success,
     parse_auth_enabled,

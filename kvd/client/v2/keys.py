@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TypeAlias
 from urllib.parse import quote_from_bytes, urlencode
 
-from kvd.client.http_transport import FORM, ClientRequest
+from kvd.client.transport.http_transport import FORM, ClientRequest
 from kvd.client.values import Text
 
 Field: TypeAlias = str | bytes | int | bool | None

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from kvd.client.errors import BadResponse, KeysError, RequestRejected
-from kvd.client.http_transport import RawResponse
+from kvd.client.transport.http_transport import RawResponse
 from kvd.client.v2.errors import make_keys_error
 from kvd.client.v2.values import Event, Node, Response, Role, User, Version
 from kvd.client.values import Member

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvd.client.errors import RequestRejected
-from kvd.client.http_transport import RawResponse
+from kvd.client.transport.http_transport import RawResponse
 from kvd.net.client_core import ErrorKind, error_kind, is_basic_challenge, parse_error
 
 

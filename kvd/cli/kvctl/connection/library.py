@@ -37,7 +37,7 @@ from kvd.client import (
     OutcomeUnknown,
     RequestRejected,
 )
-from kvd.client.background import reactor_thread
+from kvd.client.bridge.background import reactor_thread
 
 T = TypeVar("T")
 _CONNECT_ERROR: Final = re.compile(r"[A-Z][\w ]++: \d++: ([\w ]++)\.")

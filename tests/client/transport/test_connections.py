@@ -5,8 +5,8 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 
 from kvd.client import TLS, Limits
-from kvd.client.connections import ConnectionPool
 from kvd.client.tls import ClientTlsPolicy
+from kvd.client.transport.connections import ConnectionPool
 from kvd.net.client_core import parse_endpoint
 
 

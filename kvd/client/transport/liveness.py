@@ -15,9 +15,9 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.web.iweb import IResponse
 
 from kvd.client.errors import Attempt, LimitExceeded, NoResponse
-from kvd.client.failover import Failover
-from kvd.client.http_transport import ClientRequest
 from kvd.client.limits import Limits
+from kvd.client.transport.failover import Failover
+from kvd.client.transport.http_transport import ClientRequest
 from kvd.net.client_core import HEARTBEAT_HEADER, HEARTBEAT_SECONDS
 from kvd.net.http_client import ResponseLostError
 

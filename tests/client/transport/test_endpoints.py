@@ -5,7 +5,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock
 
 from kvd.client import Limits, v3
-from kvd.client.endpoints import Endpoints, normalize_endpoint
+from kvd.client.transport.endpoints import Endpoints, normalize_endpoint
 from kvd.client.v2 import Client
 from tests.client.cluster import A, B, C, event, result
 
