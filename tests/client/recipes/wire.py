@@ -6,6 +6,7 @@ import json
 
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.error import ConnectError, ConnectionLost
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 from twisted.web.client import ResponseNeverReceived
 
@@ -40,6 +41,7 @@ class Wire:
     :ivar methods: the v3 method of each request so far.
     :ivar received_bytes: the size of all responses so far, except those of watches.
     :ivar outage: a fault for all requests, or None.
+    :ivar delay_seconds: the time that a request without a fault takes to arrive.
     """
 
     def __init__(self, member):
@@ -50,6 +52,7 @@ class Wire:
         self.methods = []
         self.received_bytes = 0
         self.outage = None
+        self.delay_seconds = 0
 
     def plan(self, *faults, skip=0):
         """Apply faults to consecutive requests, after letting ``skip`` of them pass."""
@@ -81,6 +84,8 @@ class Wire:
 
         lost = Failure(ResponseNeverReceived([Failure(ConnectionLost())]))
         match fault:
+            case None if self.delay_seconds:
+                return deferLater(self._member.reactor, self.delay_seconds, send)
             case None:
                 return send()
             case "pause":
