@@ -16,7 +16,7 @@ _BLOCK = re.compile(
     r"^\.\. code-block:: python\n   :caption: (\S+)\n\n((?:   .*\n|\n)+)", re.MULTILINE
 )
 LIMIT_SECONDS = 300
-TESTS = 7
+TESTS = 8
 
 
 @pytest.fixture(scope="module")

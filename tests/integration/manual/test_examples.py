@@ -267,6 +267,31 @@ def test_worker_pool_continues_when_its_leader_dies(programs, alone):
         assert not any(key.endswith(name) for key in tree(alone, "/pool/workers"))
 
 
+def test_examples_lead_again_after_their_member_restarts(programs, tmp_path):
+    server = single_member(Implementation.KVD, tmp_path / "member")
+    web = ("-m", "uvicorn", f"--app-dir={EXAMPLES}", "--port=0", "fastapi_service:app")
+    pool = (str(EXAMPLES / "worker_pool.py"), f"--endpoints={server.url}", "--name=w")
+
+    def start_and_wait_for_both_leaders(task):
+        start_all([server])
+        with Client(server.url) as client:
+            client.put("/greeter/config/sweep-seconds", "0.2")
+            client.delete("/greeter/swept-by")
+            client.put(f"/pool/tasks/{task}", "task")
+            until(lambda: client.get("/greeter/swept-by"), programs.all_said)
+            until(lambda: client.get(f"/pool/done/{task}"), programs.all_said)
+
+    try:
+        programs.start("web", *web, ADDRESS="a:1", ENDPOINTS=server.url)
+        programs.start("pool", *pool)
+        start_and_wait_for_both_leaders(1)
+        server.kill()
+        until(lambda: "campaigning again" in programs.output("web"), programs.all_said)
+        start_and_wait_for_both_leaders(2)
+    finally:
+        kill_all([server])
+
+
 def workers(server):
     """The workers that have done anything."""
     done = tree(server, "/pool/done").values()
