@@ -73,16 +73,31 @@ def assert_recovers(cluster, member):
 def test_member_continues_or_names_the_limit_if_one_kind_of_call_fails(cluster, call):
     member = cluster.follower()
     disk = cluster.hosts[member].disk
-    is_fatal = call in {"append_to", "truncate"}  # The WAL cannot wait for them.
+    is_fatal = call in {"append_to", "truncate"}  # The WAL cannot wait for long.
     outcome = stops_with_advice(cluster) if is_fatal else nullcontext()
     with outcome, Shortage(disk, [call]) as shortage:
         if call == "truncate":
             fill_disk_for_one_write(disk)
         cluster.write(15)
-        cluster.advance(12 if call == "probe" else 2)
+        cluster.advance(12 if is_fatal or call == "probe" else 2)
         cluster.assert_has_every_write(member)
     assert shortage.failed
     cluster.write(1)  # This repeats a write that the stop has interrupted.
+    assert_recovers(cluster, member)
+
+
+@pytest.mark.parametrize("call", ["append_to", "truncate"])
+def test_wal_write_outlasts_a_brief_shortage(cluster, call):
+    member = cluster.follower()
+    disk = cluster.hosts[member].disk
+    with Shortage(disk, [call]) as shortage:
+        if call == "truncate":
+            fill_disk_for_one_write(disk)
+        cluster.write(5)
+        cluster.advance(3)
+    assert shortage.failed
+    cluster.advance(2)
+    cluster.assert_has_every_write(member)
     assert_recovers(cluster, member)
 
 

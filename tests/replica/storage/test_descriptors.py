@@ -65,6 +65,25 @@ def test_wal_segment_keeps_growing_without_descriptors(storage, call, seed):
     assert tuple(storage.recover().entries) == entries(1, 5)
 
 
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("is_retried", [False, True])
+def test_shortage_after_sealing_a_segment_loses_nothing(storage, is_retried, seed):
+    def rename(old, new):
+        del storage.disk.rename
+        storage.disk.rename(old, new)
+        storage.disk.failing["sync_directory"] = NO_DESCRIPTOR
+
+    storage.disk.rename = rename
+    with pytest.raises(OutOfDescriptors):
+        storage.save(None, entries(4, 4))
+    assert storage.do(storage.persistence.enforce_budget(3)).wal_free_bytes
+    storage.disk.failing.clear()
+    if is_retried:
+        storage.save(None, entries(4, 4))
+    storage.disk.power_cut(Random(seed))
+    assert tuple(storage.recover().entries) == entries(1, 4 if is_retried else 3)
+
+
 def test_purge_deletes_no_second_segment_before_an_fsync(storage):
     storage.write_snapshot(meta_at(3))
     before = storage.segments()
