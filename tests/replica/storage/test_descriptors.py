@@ -111,6 +111,13 @@ def test_snapshot_without_descriptors_leaves_the_previous_one(storage, call, ind
     storage.write_snapshot(meta_at(3))
 
 
+def test_quarantine_marker_that_cannot_be_written_is_logged(storage, log_lines):
+    storage.disk.failing["create"] = NO_DESCRIPTOR
+    with pytest.raises(OutOfDescriptors):
+        storage.do(storage.persistence.quarantine("the state has diverged"))
+    assert any("nothing prevents a restart" in line for line in log_lines)
+
+
 def test_snapshot_that_cannot_be_opened_is_not_lost(storage):
     storage.write_snapshot(meta_at(3))
     storage.disk.failing["read"] = NO_DESCRIPTOR
