@@ -20,6 +20,15 @@ def test_barrier_without_a_key_is_open(run, barrier):
     assert (run(barrier.is_blocked()), run(barrier.wait())) == (False, None)
 
 
+def test_is_blocked_waits_through_an_outage(member, run, barrier, wire):
+    wire.outage = "refuse"
+    checking = barrier.is_blocked()
+    member.advance(60)
+    assert is_waiting(member, checking)
+    wire.outage = None
+    assert run(checking) is False
+
+
 def test_barrier_key_holds_its_state(run, barrier, store):
     for call, state in (barrier.block, "blocked"), (barrier.release, "open"):
         run(call())
