@@ -75,14 +75,14 @@ NOT_TYPED: dict[tuple[str, str], str] = {
         "docs/operations/upgrades.rst",
         "kvctl cluster-health",
     ): "after an upgrade by two packages",
-    (
-        "docs/operations/installation.rst",
-        "python3 -m venv /opt/kvd",
-    ): "as in the Dockerfile, which is",
-    (
-        "docs/operations/installation.rst",
-        "/opt/kvd/bin/pip install .",
-    ): "as in the Dockerfile, which is",
+    **{
+        ("docs/operations/installation.rst", command): "as in the Dockerfile, which is"
+        for command in (
+            "make compiled PYTHON=/usr/bin/python3",
+            "/usr/bin/python3 -m venv /opt/kvd",
+            "/opt/kvd/bin/pip install -c constraints.txt build/compiled/wheel/*.whl",
+        )
+    },
     ("docs/reference/performance.rst", "make bench"): _LONG,
     (
         "docs/reference/performance.rst",
