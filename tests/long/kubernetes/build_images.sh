@@ -5,7 +5,7 @@ set -euo pipefail
 
 for program in buildah mmdebstrap; do
     command -v $program > /dev/null ||
-        { echo "install $program (see CONTRIBUTING.rst)" >&2; exit 1; }
+        { echo "install $program (see docs/design/test-suites.rst)" >&2; exit 1; }
 done
 # Keep buildah's mounts away from the host.
 [ "${1:-}" = inside ] || exec unshare --mount bash "$0" inside

@@ -15,7 +15,7 @@ _PROGRAMS = (
 def control_plane(tmp_path_factory):
     assert "TEST_ISOLATED" in os.environ, "run these tests with make kubernetes"
     for program in _PROGRAMS:
-        assert shutil.which(program), f"install {program} (see CONTRIBUTING.rst)"
+        assert shutil.which(program), f"install {program} (docs/design/test-suites.rst)"
     plane = ControlPlane(tmp_path_factory.mktemp("logs"))
     print(f"\nthe logs of all processes are in {plane.directory}")
     try:
