@@ -5,8 +5,6 @@ The Twisted clients are in :mod:`kvd.client.v2` and :mod:`kvd.client.v3`. The na
 exported here are stable. Other names may change between releases.
 
 This package may import ``net`` and the layers below it, but no server code.
-
-.. versionadded:: 1.0
 """
 
 from kvd.base.process.clock import use_monotonic_clock

@@ -38,8 +38,6 @@ class Limits:
     :ivar probe_seconds: the time without a response after which the client checks
         whether another member is faster. It then repeats a read there. It gives up on a
         write that was already sent after about six times as long.
-
-    .. versionadded:: 1.0
     """
 
     connect_seconds: float = 2.0

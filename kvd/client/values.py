@@ -15,8 +15,6 @@ class Member:
 
     :ivar is_learner: True if the member does not vote yet. The v2 API does not report
         this.
-
-    .. versionadded:: 1.0
     """
 
     id: str

@@ -38,8 +38,6 @@ def local_client(
         usual.
     :raises TypeError: ``user`` is not a name, such as cred's ``ANONYMOUS``.
     :raises ValueError: ``user`` is empty, or is not valid UTF-8.
-
-    .. versionadded:: 1.0
     """
     return _make_client(
         Client, service, user, auth=auth, limits=limits, observe=observe
@@ -56,8 +54,6 @@ def v3_client(
     Create a v3 client for a member in this process. See :func:`local_client`.
 
     :param options: arguments for :class:`kvd.client.v3.Client`, such as ``namespace``.
-
-    .. versionadded:: 1.0
     """
     return _make_client(V3Client, service, user, **options)
 

@@ -21,8 +21,6 @@ class KvdTestMixin:
 
     With trial, list this class before ``SynchronousTestCase``. Do not return a Deferred
     from a test, because virtual time does not pass while trial waits for it.
-
-    .. versionadded:: 1.0
     """
 
     # The TestCase that this class is mixed into provides this method.

@@ -2,8 +2,6 @@
 pytest fixtures that provide kvd members. Enable them in ``conftest.py``::
 
     pytest_plugins = ["kvd.testing.fixtures"]
-
-.. versionadded:: 1.0
 """
 
 from __future__ import annotations

@@ -37,8 +37,6 @@ def use_monotonic_clock(
 
     :param reactor: one of Twisted's own reactors.
     :param monotonic: returns the seconds since an arbitrary fixed point.
-
-    .. versionadded:: 1.0
     """
     if hasattr(reactor, _MARKER):
         return

@@ -28,8 +28,6 @@ def use_fast_event_dispatch(reactor: Reactor) -> None:
     the measured gain. Other events go through Twisted's dispatch. If disconnecting a
     descriptor raises, the main loop logs the error, and the next poll reports the
     remaining events again. Only Twisted's epoll reactor is changed.
-
-    .. versionadded:: 1.0
     """
     # Compare by name, because that module can be imported only on Linux.
     is_epoll = type(reactor).__module__ == "twisted.internet.epollreactor"

@@ -32,8 +32,6 @@ class Auth:
 
     Each method raises :class:`~kvd.client.RequestRejected` if the server rejects the
     request.
-
-    .. versionadded:: 1.0
     """
 
     def __init__(self, failover: Failover) -> None:

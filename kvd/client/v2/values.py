@@ -18,8 +18,6 @@ class Node:
     :ivar expiration: the expiration time in RFC 3339 format.
     :ivar nodes: the directory's children, except hidden ones. Subdirectories include
         their own children only if the request was recursive.
-
-    .. versionadded:: 1.0
     """
 
     key: str
@@ -52,8 +50,6 @@ class Event:
         ``compareAndDelete`` or ``expire``. In the response to a read, ``get``.
     :ivar node: the node after the change.
     :ivar previous: the node before the change, if it existed.
-
-    .. versionadded:: 1.0
     """
 
     action: str
@@ -83,8 +79,6 @@ class Response:
     :ivar raft_index: the Raft index of the member that responded.
     :ivar raft_term: the Raft term of the member that responded.
     :ivar endpoint: the URL of the member that responded.
-
-    .. versionadded:: 1.0
     """
 
     event: Event
@@ -110,11 +104,7 @@ class Response:
 
 @attrs.frozen
 class User:
-    """
-    A v2 user and the names of its roles, which do not have to exist.
-
-    .. versionadded:: 1.0
-    """
+    """A v2 user and the names of its roles, which do not have to exist."""
 
     name: str
     roles: tuple[str, ...] = ()
@@ -122,11 +112,7 @@ class User:
 
 @attrs.frozen
 class Role:
-    """
-    A v2 role and the key patterns that it may read and write.
-
-    .. versionadded:: 1.0
-    """
+    """A v2 role and the key patterns that it may read and write."""
 
     name: str
     read: tuple[str, ...] = ()
@@ -135,11 +121,7 @@ class Role:
 
 @attrs.frozen
 class Version:
-    """
-    The version of one server, and the version agreed on by the cluster.
-
-    .. versionadded:: 1.0
-    """
+    """The version of one server, and the version agreed on by the cluster."""
 
     server: str
     cluster: str

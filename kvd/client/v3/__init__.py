@@ -5,8 +5,6 @@ A Twisted client for the v3 API of kvd and etcd.
 here are stable. The submodules may change between releases.
 
 This package may import ``net`` and the layers below it, but no server code.
-
-.. versionadded:: 1.0
 """
 
 from kvd.client.v3.client import Client

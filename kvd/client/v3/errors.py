@@ -10,43 +10,23 @@ from kvd.net.client_core import ErrorKind, error_kind, is_basic_challenge, parse
 
 
 class Compacted(RequestRejected):
-    """
-    The requested revision has been compacted.
-
-    .. versionadded:: 1.0
-    """
+    """The requested revision has been compacted."""
 
 
 class LeaseNotFound(RequestRejected):
-    """
-    The lease does not exist or has expired.
-
-    .. versionadded:: 1.0
-    """
+    """The lease does not exist or has expired."""
 
 
 class PermissionDenied(RequestRejected):
-    """
-    The user does not have the required permission.
-
-    .. versionadded:: 1.0
-    """
+    """The user does not have the required permission."""
 
 
 class NoSpace(RequestRejected):
-    """
-    The storage quota is exceeded. Writes fail until keys are deleted.
-
-    .. versionadded:: 1.0
-    """
+    """The storage quota is exceeded. Writes fail until keys are deleted."""
 
 
 class AuthenticationFailed(RequestRejected):
-    """
-    The user name or password is wrong.
-
-    .. versionadded:: 1.0
-    """
+    """The user name or password is wrong."""
 
 
 _ERROR_CLASSES: Final[dict[ErrorKind | None, type[RequestRejected]]] = {

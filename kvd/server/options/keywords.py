@@ -39,8 +39,6 @@ class Config(PlainConfig):
         value: a ``bool``, an ``int`` (milliseconds for a duration), a path, a list, or
         a ``dict`` for an option of ``name=value`` pairs. They override ``config_file``.
     :raises ConfigError: with one line for each problem.
-
-    .. versionadded:: 1.0
     """
 
     __slots__ = ()

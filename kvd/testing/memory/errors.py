@@ -8,8 +8,6 @@ class WaitTimeout(AssertionError):
     The awaited result did not arrive within the given virtual time.
 
     The message lists the pending requests, the active faults and the waiting coroutine.
-
-    .. versionadded:: 1.0
     """
 
 
@@ -18,14 +16,8 @@ class TooManyIterations(AssertionError):
     The reactor is in an infinite loop, so virtual time cannot pass.
 
     The message names the functions that are called repeatedly.
-
-    .. versionadded:: 1.0
     """
 
 
 class LeftoverWarning(UserWarning):
-    """
-    The test left a resource open, or did not trigger an injected fault.
-
-    .. versionadded:: 1.0
-    """
+    """The test left a resource open, or did not trigger an injected fault."""

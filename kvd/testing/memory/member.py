@@ -20,8 +20,6 @@ class Member(Faults):
 
     :ivar name: the member's name, such as ``m1``.
     :ivar url: its client URL, which is reachable through the in-memory reactor.
-
-    .. versionadded:: 1.0
     """
 
     def __init__(self, simulation: MemorySimulation, host: Host) -> None:
