@@ -38,7 +38,7 @@ START_SECONDS = 600.0  # valgrind is slow, more so on a busy machine
 TOTAL = re.compile(r"^(?:summary|totals): (\d+)", re.MULTILINE)
 # Under valgrind, a member is so slow that timers would add a tenth to the cost of a
 # GET, and time slices would end after a few requests, depending on the machine's load.
-# This launcher therefore slows the member's clock a hundredfold, and SIGUSR1 stops it.
+# This launcher therefore slows the member's clock a hundredfold, and SIGURG stops it.
 # The stopped clock is the CPU time of an idle thread, so reading it costs as many
 # instructions as reading the real one. It is earlier than the slow clock, so calls that
 # are already due must move back with it, or the scheduler would stay busy forever.
@@ -62,7 +62,7 @@ def stop_clock(reactor):
 def on_signal(*_):
     from twisted.internet import reactor
     reactor.callFromThread(stop_clock, reactor)
-signal.signal(signal.SIGUSR1, on_signal)
+signal.signal(signal.SIGURG, on_signal)
 from kvd.cli.command import main
 main()
 """
@@ -84,7 +84,7 @@ class CountedServer(Server):
         return self.location.directory / "instructions"
 
     def start_counting(self) -> None:
-        os.kill(self.pid, signal.SIGUSR1)
+        os.kill(self.pid, signal.SIGURG)
         self._vgdb("instrumentation", "on")
         self.count()
 
