@@ -85,6 +85,7 @@ class CountedServer(Server):
 
     def start_counting(self) -> None:
         os.kill(self.pid, signal.SIGURG)
+        self.fetch("/version")  # callgrind aborts if it starts inside a signal handler.
         self._vgdb("instrumentation", "on")
         self.count()
 
