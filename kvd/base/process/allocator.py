@@ -43,20 +43,26 @@ SMALL_BYTES: Final = 256 << 20
 # The mallopt() parameter numbers from <malloc.h>.
 _TRIM_THRESHOLD = -1
 _MMAP_THRESHOLD = -3
+_ARENA_MAX = -8
 
 
 def configure_malloc() -> None:
     """
-    Set fixed mmap and trim thresholds for malloc, if the C library is glibc.
+    Give malloc fixed mmap and trim thresholds and one heap, if the C library is glibc.
 
     By default, freeing a large block makes glibc put later blocks of that size, up to
     32 MiB, on the heap. A small allocation above such a block then keeps it from being
     returned to the system. A dozen writes of 10 MiB left 200 MiB unused that way.
+
+    By default, each thread also has its own heap (arena). The store could then not
+    reuse the memory of the entries that the disk thread has read from the WAL. Python
+    allocates under the GIL, so its threads do not contend for a shared heap.
     """
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
         mallopt(_MMAP_THRESHOLD, LARGE_BYTES)
         mallopt(_TRIM_THRESHOLD, KEPT_BYTES)
+        mallopt(_ARENA_MAX, 1)
 
 
 class HeapTrimmer:
@@ -66,7 +72,9 @@ class HeapTrimmer:
     Raft log entries are allocated between the keys that they create, so discarding
     entries leaves free pages. The protobuf library calls ``malloc_trim`` every few
     thousand messages, and that would take 100 ms for the whole log of a large store.
-    kvd therefore calls it after discarding each part of the log.
+    kvd therefore calls it for each part of the log that it discards. It does so just
+    before it frees that part, because the next entries and keys usually reuse the
+    memory. Getting it back from the system would cost a page fault for every 4 KiB.
 
     :param seconds: returns the CPU time of the reactor thread.
     :param small_bytes: see :data:`SMALL_BYTES`.

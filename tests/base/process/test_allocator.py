@@ -45,6 +45,18 @@ if sys.argv[1] == "trim":
     HeapTrimmer().trim_heap()
 print(resident() - before)
 """
+THREAD = """
+from concurrent.futures import ThreadPoolExecutor
+if sys.argv[1] == "set":
+    configure_malloc()
+def allocate(size=4200):
+    return [b"x" * size for _ in range(5000)]
+entries = ThreadPoolExecutor().submit(allocate).result()
+before = resident()
+del entries[:-1]
+records = allocate()
+print(resident() - before)
+"""
 
 
 def retained_mib(how: str, program: str = LARGE) -> int:
@@ -103,3 +115,10 @@ def test_malloc_trim_is_skipped_only_if_process_is_large_and_last_trim_was_slow(
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="asks glibc")
 def test_pieces_of_one_mebibyte_reuse_the_same_pages():
     assert retained_mib("set", PIECES) < 10
+
+
+@pytest.mark.system
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="asks glibc")
+def test_memory_that_another_thread_allocated_is_reused():
+    assert retained_mib("as it is", THREAD) > 16
+    assert retained_mib("set", THREAD) < 4

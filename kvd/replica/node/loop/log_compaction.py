@@ -35,7 +35,7 @@ class LogCompactor:
         self,
         context: NodeContext,
         *,
-        on_compacted: Callable[[], None],
+        before_compaction: Callable[[], None],
         failed: Callable[[Failure], None],
     ) -> None:
         self._raft: Final = context.raft
@@ -44,7 +44,7 @@ class LogCompactor:
         self._catchup_bytes: Final[int] = context.settings.catchup_bytes
         self._memory_log_bytes: Final[int] = context.settings.memory_log_bytes
         self._unarchived_bytes: Final[int] = context.settings.unarchived_log_bytes
-        self._on_compacted: Final = on_compacted
+        self._before_compaction: Final = before_compaction
         self._failed: Final = failed
         # The target index of a Raft log compaction that is being done in batches, or 0.
         self._compact_to = 0
@@ -93,12 +93,12 @@ class LogCompactor:
 
     def _compact_log_batch(self) -> None:
         """Free one batch of in-memory log entries. Later iterations free the rest."""
-        log, last = self._raft.log, self._compact_to
-        before = log.offset
-        if before < last:
-            index = log.last_index_within_bytes(before + 1, last, COMPACTED_BYTES_MAX)
+        log = self._raft.log
+        last = min(self._compact_to, log.stable)
+        if log.offset < last:
+            self._before_compaction()
+            first = log.offset + 1
+            index = log.last_index_within_bytes(first, last, COMPACTED_BYTES_MAX)
             self._raft.compact(index)
-        if log.offset >= last:
+        if log.offset >= self._compact_to:
             self._compact_to = 0
-        if log.offset > before:
-            self._on_compacted()
