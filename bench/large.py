@@ -12,7 +12,7 @@ import multiprocessing
 import re
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from multiprocessing.connection import Connection
@@ -26,8 +26,9 @@ import grpc
 from bench.conditions import iteration_counts, longest_iteration
 from bench.table import BenchFailed, Measurement
 from bench.v3_loads import PREFIX_END, V3Client, key_of, load_keys, new_put, put_keys
+from kvd.replica.node.loop.snapshots import IDLE_SECONDS
 from kvd.store.protobuf import messages as pb
-from tests.support.servers import Implementation, Server
+from tests.support.servers import Implementation, Server, start_all
 
 PROBE_SECONDS = 0.02
 TIMES_MIN = 20  # phases with fewer latency samples report no latency
@@ -38,6 +39,10 @@ LEASES_END_AFTER_SECONDS = 30  # from the first grant; granting all takes some s
 LEASED, LEASED_END = b"/leased/", b"/leased0"
 SIZING_PUTS_IN_TXN = 16
 SIZING_TIMEOUT_SECONDS = 1800
+# Members have settled once they write almost nothing for this long. kvd may start a
+# snapshot after IDLE_SECONDS, and etcd adds no member within 5 s of a restart.
+QUIET_SECONDS = IDLE_SECONDS + 3
+QUIET_BYTES = 1 << 20
 _GIGABYTE = 1e9
 
 # -- Maintenance with a million keys ---------------------------------------------------
@@ -249,57 +254,126 @@ def _record_latency(times: list[float], due: float, future: grpc.Future) -> None
 
 
 @attrs.frozen
-class StoreSize:
-    """The total size of the values, the size of each, and the order of their keys."""
+class SizingCase:
+    """
+    A store, and how it is loaded.
+
+    :ivar gigabytes: the total size of the values.
+    :ivar is_shuffled: whether the keys arrive in random order.
+    :ivar has_single_puts: whether each key has its own request, and so its own entry.
+    :ivar members: the size of the cluster. Above 1, a follower is measured.
+    """
 
     gigabytes: float
     value_bytes: int
     is_shuffled: bool
+    has_single_puts: bool
+    members: int
+
+    @property
+    def name(self) -> str:
+        """The heading of the case's results."""
+        parts = [f"{self.gigabytes:g} GB"]
+        if self.has_single_puts:
+            parts.append("single puts")
+        if self.members > 1:
+            parts.append(f"follower of {self.members}")
+        return ", ".join(parts)
 
 
 def measure_sizing(
-    first: Server, second: Server, size: StoreSize
+    members: Sequence[Server], learner: Server, case: SizingCase
 ) -> Iterator[tuple[str, float]]:
-    """Load, kill and restart a member, add a second, and yield each named result."""
-    gigabytes = size.gigabytes
-    numbers = list(range(round(gigabytes * _GIGABYTE / size.value_bytes)))
-    if size.is_shuffled:
+    """
+    Load a cluster, kill and restart a member, add a learner, and yield named results.
+
+    :param members: not started yet, and configured as one cluster with ``learner``.
+    """
+    numbers = list(range(round(case.gigabytes * _GIGABYTE / case.value_bytes)))
+    if case.is_shuffled:
         Random(0).shuffle(numbers)
-    for member in (first, second):
-        member.options["quota-backend-bytes"] = round((1 + 4 * gigabytes) * _GIGABYTE)
+    last_key = key_of(numbers[-1])
+    _configure_sizing(members, learner, case)
+
+    started = time.monotonic()
+    start_all(members)
+    leader = _leader(members)
+    measured = next((member for member in members if member is not leader), leader)
+    _load_store(leader, numbers, case)
+    _wait_for_key(measured, pb.RangeRequest(key=last_key))
+    yield from _costs("load", measured, started)
+    yield "load, GB written", _bytes_written(measured) / _GIGABYTE
+    measured.kill()
+    files = measured.location.directory.rglob("*")
+    yield "load, GB on disk", sum(f.stat().st_blocks * 512 for f in files) / _GIGABYTE
+
+    _settle([member for member in members if member is not measured])
+    started = time.monotonic()
+    measured.start()
+    _wait_for_key(measured, pb.RangeRequest(key=last_key))
+    yield from _costs("restart", measured, started)
+
+    _settle(members)
+    yield from _add_learner(_leader(members), learner, last_key)
+
+
+def _configure_sizing(
+    members: Sequence[Server], learner: Server, case: SizingCase
+) -> None:
+    quota_bytes = round((1 + 4 * case.gigabytes) * _GIGABYTE)
+    for member in (*members, learner):
+        member.options["quota-backend-bytes"] = quota_bytes
         if member.implementation is Implementation.ETCD:
             # The default since etcd 3.6. Older releases would never take a snapshot
             # during this load, and keep the whole log in memory.
             member.options["snapshot-count"] = 10_000
-    first.options["initial-cluster"] = f"{first.name}={_peer_url(first)}"
-    second.options["initial-cluster-state"] = "existing"
+    initial = ",".join(f"{member.name}={_peer_url(member)}" for member in members)
+    for member in members:
+        member.options["initial-cluster"] = initial
+    learner.options["initial-cluster-state"] = "existing"
 
-    started = time.monotonic()
-    first.start()
-    first.wait_ready(index=-1)
-    put_keys(first, numbers, b"v" * size.value_bytes, SIZING_PUTS_IN_TXN)
-    yield from _costs("load", first, started)
-    yield "load, GB written", _bytes_written(first) / _GIGABYTE
-    first.kill()
-    files = first.location.directory.rglob("*")
-    yield "load, GB on disk", sum(f.stat().st_blocks * 512 for f in files) / _GIGABYTE
 
-    started = time.monotonic()
-    first.start()
-    _wait_for_key(first, pb.RangeRequest(key=key_of(numbers[-1])))
-    yield from _costs("restart", first, started)
+def _leader(members: Sequence[Server]) -> Server:
+    name = members[0].leader_name()
+    return next(member for member in members if member.name == name)
 
-    with V3Client(first.port) as client:
-        add = pb.MemberAddRequest(peerURLs=[_peer_url(second)], isLearner=True)
+
+def _load_store(leader: Server, numbers: Sequence[int], case: SizingCase) -> None:
+    value = b"v" * case.value_bytes
+    if case.has_single_puts:
+        puts = (pb.PutRequest(key=key_of(number), value=value) for number in numbers)
+        with V3Client(leader.port) as client:
+            client.call_each("KV/Put", puts)
+    else:
+        put_keys(leader, numbers, value, SIZING_PUTS_IN_TXN)
+
+
+def _settle(members: Sequence[Server]) -> None:
+    """Wait until the members have written the snapshots that the load has left due."""
+    deadline = time.monotonic() + SIZING_TIMEOUT_SECONDS
+    while members:
+        before = sum(map(_bytes_written, members))
+        time.sleep(QUIET_SECONDS)
+        if sum(map(_bytes_written, members)) - before < QUIET_BYTES:
+            return
+        if time.monotonic() > deadline:
+            raise BenchFailed("the members keep writing without a load")
+
+
+def _add_learner(
+    leader: Server, learner: Server, last_key: bytes
+) -> Iterator[tuple[str, float]]:
+    with V3Client(leader.port) as client:
+        add = pb.MemberAddRequest(peerURLs=[_peer_url(learner)], isLearner=True)
         client.call("Cluster/MemberAdd")(add)
-        started, leader_seconds = time.monotonic(), first.cpu_seconds()
-        second.start()
+        started, leader_seconds = time.monotonic(), leader.cpu_seconds()
+        learner.start()
         # etcd 3.7.1 may not get ready until an entry follows the snapshot.
         put = partial(client.call("KV/Put"), new_put(b"/probe"))
-        local_read = pb.RangeRequest(key=key_of(numbers[-1]), serializable=True)
-        _wait_for_key(second, local_read, meanwhile=put)
-    yield from _costs("new member", second, started)
-    yield "new member, leader's CPU seconds", first.cpu_seconds() - leader_seconds
+        local_read = pb.RangeRequest(key=last_key, serializable=True)
+        _wait_for_key(learner, local_read, meanwhile=put)
+    yield from _costs("new member", learner, started)
+    yield "new member, leader's CPU seconds", leader.cpu_seconds() - leader_seconds
 
 
 def _peer_url(member: Server) -> str:

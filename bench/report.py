@@ -80,7 +80,7 @@ class Results:
                     rounds.setdefault(field, []).extend(figure[field])
                 (v2_servers if setup == V2 else servers).add(figure["release"])
             for headings, *rows in run["tables"]:
-                if headings[0].endswith(" GB"):
+                if " GB" in headings[0]:
                     sizes.append([headings, *rows])
                     servers.update(headings[1:])
                     continue
@@ -92,7 +92,7 @@ class Results:
         failover_servers.discard("kvd")
         if len(servers) != 1 or len(failover_servers) != 1 or len(v2_servers) > 1:
             raise ValueError(f"each API in {directory} must use one etcd release")
-        sizes.sort(key=lambda rows: float(rows[0][0].removesuffix(" GB")))
+        sizes.sort(key=lambda rows: (float(rows[0][0].split()[0]), rows[0][0]))
         (etcd,), (etcd_v2,) = servers, v2_servers or servers
         return cls(etcd, etcd_v2, *failover_servers, native, pure, failovers, sizes)
 

@@ -139,17 +139,17 @@ class Bench:
         self._secure_calls()
         self._failovers()
 
-    def run_sizing(self, sizes: Sequence[large.StoreSize]) -> None:
+    def run_sizing(self, cases: Sequence[large.SizingCase]) -> None:
         """Measure a store of each size, on one server at a time."""
         names = [*self._etcds, "kvd"]
-        for size in sizes:
+        for case in cases:
             rows: dict[str, list[str]] = {}
             for who in names:
-                with self._cluster(who, 2) as (first, second):
-                    for name, value in large.measure_sizing(first, second, size):
+                with self._cluster(who, case.members + 1) as (*members, learner):
+                    for name, value in large.measure_sizing(members, learner, case):
                         rows.setdefault(name, [name]).append(f"{value:.2f}")
                         _log(f"{who}: {name}: {value:.2f}")
-            self.tables.append([[f"{size.gigabytes:g} GB", *names], *rows.values()])
+            self.tables.append([[case.name, *names], *rows.values()])
 
     def run_large(self, scale: large.Scale) -> None:
         """Run the large-store benchmark on one server at a time."""
@@ -476,6 +476,25 @@ def _restart(server: Server) -> Measurement:
     return Measurement(time.perf_counter() - begin)
 
 
+def _add_sizing_arguments(parser: argparse.ArgumentParser) -> None:
+    sizing = parser.add_argument_group("the sizing benchmark")
+    sizing.add_argument(
+        "--sizing",
+        type=float,
+        nargs="+",
+        metavar="GB",
+        help="only measure memory, disk and recovery time for stores of these sizes",
+    )
+    sizing.add_argument("--value-bytes", type=int, default=4096, help="value size")
+    sizing.add_argument("--shuffle", action="store_true", help="random key order")
+    sizing.add_argument(
+        "--single-puts", action="store_true", help="load without transactions"
+    )
+    sizing.add_argument(
+        "--follower", action="store_true", help="measure a follower of three members"
+    )
+
+
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m bench run", description="benchmark kvd against etcd"
@@ -484,19 +503,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--large", action="store_true", help="run only the million-key benchmark"
     )
-    parser.add_argument(
-        "--sizing",
-        type=float,
-        nargs="+",
-        metavar="GB",
-        help="only measure memory, disk and recovery time for stores of these sizes",
-    )
-    parser.add_argument(
-        "--value-bytes", type=int, default=4096, help="value size for --sizing"
-    )
-    parser.add_argument(
-        "--shuffle", action="store_true", help="random key order for --sizing"
-    )
+    _add_sizing_arguments(parser)
     parser.add_argument(
         "--etcd",
         action="append",
@@ -542,6 +549,19 @@ def _arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
+def _sizing_cases(arguments: argparse.Namespace) -> list[large.SizingCase]:
+    return [
+        large.SizingCase(
+            gigabytes,
+            value_bytes=arguments.value_bytes,
+            is_shuffled=arguments.shuffle,
+            has_single_puts=arguments.single_puts,
+            members=3 if arguments.follower else 1,
+        )
+        for gigabytes in arguments.sizing
+    ]
+
+
 def main() -> int:
     arguments = _arguments()
     try:
@@ -566,9 +586,7 @@ def main() -> int:
             if arguments.large:
                 bench.run_large(LARGE_QUICK if arguments.quick else LARGE)
             elif arguments.sizing:
-                shape = arguments.value_bytes, arguments.shuffle
-                sizes = [large.StoreSize(gb, *shape) for gb in arguments.sizing]
-                bench.run_sizing(sizes)
+                bench.run_sizing(_sizing_cases(arguments))
             else:
                 bench.run()
         except (BenchFailed, ServerFailed) as failed:
