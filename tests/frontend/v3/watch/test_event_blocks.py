@@ -10,15 +10,15 @@ from tests.frontend.v3.watch.harness import WatchHarness
 KEYS = [b"a%03d" % number for number in range(100)]
 
 
-def publish(harness, value):
-    """Write a revision of 30 KB, and return the memory that the cache is charged."""
+def publish(harness, value, value_bytes=300):
+    """Write all keys at once, and return the memory that the cache is charged."""
     harness.outlet.responses.clear()
-    harness.put(*KEYS, value=value * 300)
+    harness.put(*KEYS, value=value * value_bytes)
     harness.iterate()
     assert len(harness.outlet.responses) == harness.service.watcher_count
     for response in harness.outlet.responses:
         received = [(event.kv.key, event.kv.value) for event in response.events]
-        assert received == [(key, value * 300) for key in KEYS]
+        assert received == [(key, value * value_bytes) for key in KEYS]
     return harness.service.scheduler.background.reserved_bytes - watcher_bytes(harness)
 
 
@@ -36,15 +36,17 @@ def harness(monkeypatch):
     return harness
 
 
+# With short values, only the previous ones make the revision large.
+@pytest.mark.parametrize("value_bytes", [1, 300])
 def test_large_revision_is_encoded_once_with_and_once_without_prev_kv(
-    harness, monkeypatch
+    harness, monkeypatch, value_bytes
 ):
     publish(harness, b"0")
     encoded, encode = [], responses.encode_event
     monkeypatch.setattr(
         responses, "encode_event", lambda *args: encoded.append(args) or encode(*args)
     )
-    publish(harness, b"1")
+    publish(harness, b"1", value_bytes)
     assert len(encoded) == 2 * len(KEYS)
     for response in harness.outlet.responses:
         before = {event.prev_kv.value for event in response.events}

@@ -350,11 +350,11 @@ def test_events_are_encoded_once_for_all_watchers_with_and_without_prev_kv(
     for number in range(30):
         harness.watch(prev_kv=bool(number % 2), filters=["NODELETE"] * (number % 3))
     harness.take_responses()
-    encoded = []
+    encoded, encode = [], watch_responses.encode_event
     monkeypatch.setattr(
-        watches,
+        watch_responses,
         "encode_event",
-        lambda *args: encoded.append(args) or watch_responses.encode_event(*args),
+        lambda *args: encoded.append(args) or encode(*args),
     )
     for number in range(1, 21):
         harness.put(b"a", value=b"%d" % number)
