@@ -268,7 +268,7 @@ class WatchHub:
         revision = mod_revision_of(change)
         if revision < self._store.log.first:
             return None
-        found = self._store.record_at(key_of(change), revision - 1)
+        found = self._store.superseded_record_at(key_of(change), revision - 1)
         # Compaction may already have freed the key's previous version. The lookup then
         # finds nothing that is older than the change.
         return None if found is None or mod_revision_of(found) >= revision else found
