@@ -7,7 +7,8 @@ from importlib import import_module
 # Each name is a module with a function ``main()`` that returns an exit status.
 BENCHMARKS = {
     "run": "throughput, latency, failover and sizing, compared with etcd",
-    "publish": "the performance page and the chart, from saved results of run",
+    "growth": "CPU time per operation as the store grows, compared with etcd",
+    "publish": "the performance page and the chart, from saved results",
     "official": "the workloads of etcd's own benchmark tool",
     "instructions": "instructions per request, compared with the baseline",
     "soak": "three members under load and faults, for an hour",

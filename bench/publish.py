@@ -1,7 +1,7 @@
 """
 Write the chart, and the tables of the performance page and the README.
 
-The input is every result of ``python -m bench run --json`` in ``bench/published``.
+The input is the ``--json`` output of ``run`` and ``growth`` in ``bench/published``.
 """
 
 from __future__ import annotations

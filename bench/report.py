@@ -22,6 +22,9 @@ BRIEF_FAILOVER = (
     "Time until three members accept writes again, and the writes that fail"
 )
 FAILOVER = "Failover"
+GROWTH = "CPU milliseconds per operation"
+# The servers of the growth benchmark.
+NATIVE, PURE, ETCD = "Native", "Pure-Python", "etcd"
 # The failover cases in the README and the chart, with their labels.
 FAULT_LABELS = {
     "3 members, crash": "The leader's process is killed",
@@ -37,6 +40,8 @@ _ALL_FAULT_LABELS = FAULT_LABELS | {
 _TABLE = re.compile(r"^\.\. table:: (.+)\n\n(?: .*\n)+", re.MULTILINE)
 
 Rows = list[list[str]]
+# The CPU milliseconds of each round, by row, server and ascending number of keys.
+GrowthRounds = dict[str, dict[str, dict[str, list[float]]]]
 
 
 @attrs.frozen
@@ -51,6 +56,7 @@ class Results:
     :ivar pure: the same for the pure-Python build.
     :ivar failovers: the cells of ``failover.summarize``, for kvd and for etcd, by case.
     :ivar sizes: the table of each store size, smallest first.
+    :ivar growth: the table of the growth benchmark.
     """
 
     etcd: str
@@ -60,6 +66,7 @@ class Results:
     pure: dict[tuple[str, str], dict[str, Any]]
     failovers: dict[str, Rows]
     sizes: list[Rows]
+    growth: Rows
 
     @classmethod
     def read(cls, directory: Path = PUBLISHED) -> Self:
@@ -69,9 +76,12 @@ class Results:
         :raises ValueError: runs that share a table used different etcd releases.
         """
         native, pure, failovers, sizes, servers = {}, {}, {}, [], set()
-        v2_servers, failover_servers = set(), set()
+        v2_servers, failover_servers, growth = set(), set(), []
         for file in sorted(directory.glob("*.json")):
             run = json.loads(file.read_text(encoding="utf-8"))
+            if "growth" in run:
+                growth = growth_table(run["growth"], run["etcd"])
+                continue
             for figure in run["figures"]:
                 build = native if run["build"]["compiled"] else pure
                 setup, workload = _workload(figure["name"])
@@ -94,7 +104,9 @@ class Results:
             raise ValueError(f"each API in {directory} must use one etcd release")
         sizes.sort(key=lambda rows: (float(rows[0][0].split()[0]), rows[0][0]))
         (etcd,), (etcd_v2,) = servers, v2_servers or servers
-        return cls(etcd, etcd_v2, *failover_servers, native, pure, failovers, sizes)
+        return cls(
+            etcd, etcd_v2, *failover_servers, native, pure, failovers, sizes, growth
+        )
 
     def tables(self) -> dict[str, Rows]:
         """Return all tables by caption. The first row has the headings."""
@@ -103,6 +115,7 @@ class Results:
             SECURE: self._throughput(SECURE),
             SINGLE: self._throughput(SINGLE),
             V2: self._throughput(V2),
+            GROWTH: self.growth,
             FAILOVER: self._failover(_ALL_FAULT_LABELS),
             "Store size (kvd / etcd)": self._sizing(),
         }
@@ -123,8 +136,8 @@ class Results:
                     f"{median(result['value'] for result in figure[server]):,.0f}"
                     for server in ("kvd", "etcd")
                 )
-                pure = _ratio(self.pure[key]) if key in self.pure else ""
-                rows.append([key[1], *rates, _ratio(figure), pure])
+                pure = _ratio(self.pure[key]["ratios"]) if key in self.pure else ""
+                rows.append([key[1], *rates, _ratio(figure["ratios"]), pure])
         has_pure = any(row[-1] for row in rows[1:])
         return rows if has_pure else [row[:-1] for row in rows]
 
@@ -148,6 +161,28 @@ class Results:
         return rows
 
 
+def growth_table(rounds: GrowthRounds, etcd: str) -> Rows:
+    """Return the medians at each size, and the paired ratios at the largest size."""
+    first = next(iter(rounds.values()))
+    builds, sizes = [it for it in (NATIVE, PURE) if it in first], list(first[ETCD])
+    title = "N = " + " / ".join(f"{int(size):,}" for size in sizes)
+    rows = [[title, *builds, f"etcd {etcd}", *(f"{build} ratio" for build in builds)]]
+    for name, times in rounds.items():
+        row = [name]
+        for server in (*builds, ETCD):
+            medians = (median(times[server][size]) for size in sizes)
+            row.append(" / ".join(map(_milliseconds, medians)))
+        for build in builds:
+            pairs = zip(times[ETCD][sizes[-1]], times[build][sizes[-1]], strict=True)
+            row.append(_ratio([theirs / ours for theirs, ours in pairs]))
+        rows.append(row)
+    return rows
+
+
+def _milliseconds(value: float) -> str:
+    return f"{value:,.0f}" if round(value, 1) >= 10 else f"{value:#.2g}"
+
+
 def _workload(name: str) -> tuple[str, str]:
     """Split the name of a benchmark row into its setup and its workload."""
     if name.startswith(prefix := "mTLS and RBAC "):
@@ -162,9 +197,9 @@ def _with_range(middle: str, least: str, most: str) -> str:
     return f"{int(middle):,}{spread}"
 
 
-def _ratio(figure: dict[str, Any]) -> str:
-    ratios = figure["ratios"]
-    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+def _ratio(ratios: list[float]) -> str:
+    form = ".0f" if min(ratios) >= 10 else ".2f"
+    return f"{median(ratios):{form}} ({min(ratios):{form}} to {max(ratios):{form}})"
 
 
 def fill_tables(page: str, results: Results) -> str:

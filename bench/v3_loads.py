@@ -156,6 +156,7 @@ class V3Client:
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.initial_reconnect_backoff_ms", 100),
             ("grpc.max_reconnect_backoff_ms", 100),
+            ("grpc.max_receive_message_length", -1),
         ]
         self._channel = grpc.insecure_channel(f"{HOST}:{port}", options)
 
@@ -167,11 +168,12 @@ class V3Client:
 
     def call(self, path: str) -> Any:
         method = pb.METHODS[f"/etcdserverpb.{path}"]
-        make = (
-            self._channel.stream_stream
-            if method.client_streams
-            else self._channel.unary_unary
-        )
+        if method.client_streams:
+            make = self._channel.stream_stream
+        elif method.server_streams:
+            make = self._channel.unary_stream
+        else:
+            make = self._channel.unary_unary
         # Leave responses as bytes, so that decoding them is not measured.
         return make(method.path, request_serializer=_encoded)
 

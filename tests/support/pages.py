@@ -107,6 +107,10 @@ NOT_TYPED: dict[tuple[str, str], str] = {
     ("docs/reference/performance.rst", "make bench-check"): _LONG,
     (
         "docs/reference/performance.rst",
+        ".venv/bin/python -m bench growth --build build/compiled",
+    ): _LONG,
+    (
+        "docs/reference/performance.rst",
         ".venv/bin/python -m bench instructions --write",
     ): _LONG,
     ("docs/reference/performance.rst", ".venv/bin/python -m bench run --quick"): _LONG,
