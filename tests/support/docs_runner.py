@@ -66,7 +66,7 @@ class DocsRunner:
         self.environment = {
             name: value
             for name, value in os.environ.items()
-            if not name.startswith(("ETCD", "KVD", "KVCTL", "MAKE"))
+            if not name.startswith("MAKE")
         } | {
             # As after ". .venv/bin/activate".
             "PATH": f"{ROOT / '.venv' / 'bin'}:{os.environ['PATH']}",

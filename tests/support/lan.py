@@ -91,11 +91,6 @@ class Lan:
                 stdout=output,
                 stderr=output,
                 cwd=cwd,
-                env={
-                    name: value
-                    for name, value in os.environ.items()
-                    if not name.startswith(("ETCD_", "KVD_"))
-                },
             )
 
     def stop(self, number: int, how: signal.Signals = signal.SIGTERM) -> int:
