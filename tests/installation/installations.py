@@ -94,17 +94,9 @@ class Installation:
     def start_member(self) -> None:
         """Start the member, and wait until it serves clients."""
         line, log = Line("twistd -n kvd --config conf.yml"), self.directory / "log"
-        with log.open("wb") as output:
-            process = subprocess.Popen(
-                line.command.split(),
-                cwd=self.directory,
-                env=self._environment,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                start_new_session=True,
-            )
-        self.member = BackgroundProcess(line, process, log)
+        self.member = BackgroundProcess.start(
+            line, self.directory, self._environment, log
+        )
         self.member.wait_for_output("ready to serve client requests")
 
     def kill_member(self) -> None:

@@ -38,13 +38,10 @@ def test_make_test_passes_while_make_run_is_running(version, tmp_path, monkeypat
     subprocess.check_call(["git", "clone", "--quiet", ROOT, tmp_path / "kvd"])
     monkeypatch.chdir(tmp_path / "kvd")
     subprocess.check_call(["make", ".venv/test.stamp"], env=download_environment())
-    log = tmp_path / "log"
-    with log.open("wb") as output:
-        process = subprocess.Popen(
-            ["make", "run"], stdout=output, stderr=output, start_new_session=True
-        )
+    member = BackgroundProcess.start(
+        Line("make run"), tmp_path / "kvd", os.environ, tmp_path / "log"
+    )
     try:
-        member = BackgroundProcess(Line("make run"), process, log)
         member.wait_for_output("ready to serve client requests")
         assert f"Python {version}." in member.output()
         subprocess.check_call([".venv/bin/kvctl", "put", "greeting", "hello"])
@@ -53,4 +50,4 @@ def test_make_test_passes_while_make_run_is_running(version, tmp_path, monkeypat
         stored = subprocess.check_output([".venv/bin/kvctl", "get", "--prefix", ""])
         assert stored == b"greeting\nhello\n"
     finally:
-        kill(process)
+        kill(member.process)

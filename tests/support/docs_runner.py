@@ -7,7 +7,6 @@ import re
 import shlex
 import shutil
 import signal
-import subprocess
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
@@ -179,18 +178,13 @@ class DocsRunner:
         return Line(self.remap_ports(line.command), self.remap_ports(line.shown))
 
     def _run(self, line: Line, environment: dict[str, str]) -> BackgroundProcess:
-        log = self._log()
-        with open(log, "wb") as out:
-            process = subprocess.Popen(
-                [*self.shell(), "-c", f"exec {line.command}"],
-                cwd=self.directory,
-                env={**self.environment, **environment},
-                stdin=subprocess.DEVNULL,
-                stdout=out,
-                stderr=out,
-                start_new_session=True,
-            )
-        return BackgroundProcess(line, process, log)
+        return BackgroundProcess.start(
+            line,
+            self.directory,
+            self.environment | environment,
+            self._log(),
+            self.shell(),
+        )
 
     def _get_from_all(self, path: str) -> list[str]:
         """GET a path from all running members that serve plain HTTP."""

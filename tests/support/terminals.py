@@ -6,7 +6,7 @@ import os
 import re
 import signal
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import count
 from pathlib import Path
 
@@ -24,6 +24,28 @@ class BackgroundProcess:
     line: Line
     process: subprocess.Popen[bytes] | ForkedMember
     log: Path
+
+    @classmethod
+    def start(
+        cls,
+        line: Line,
+        directory: Path,
+        environment: Mapping[str, str],
+        log: Path,
+        shell: Sequence[str] = ("bash",),
+    ) -> BackgroundProcess:
+        """Start a command in its own process group, which :func:`kill` ends."""
+        with log.open("wb") as output:
+            process = subprocess.Popen(
+                [*shell, "-c", f"exec {line.command}"],
+                cwd=directory,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
+        return cls(line, process, log)
 
     def output(self) -> str:
         return self.log.read_text(encoding="utf-8")
