@@ -5,9 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import signal
-import zlib
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -37,20 +35,11 @@ if (os.environ.get("TEST_BUILD") == "compiled") != is_compiled():
 
 remove_user_settings()
 
-# With TEST_SHARD=2/3, this is the second of three runs that share the test files.
-SHARD, SHARDS = map(int, os.environ.pop("TEST_SHARD", "1/1").split("/"))
-
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(hangs)
     # Collection creates millions of objects that live until the end of the run.
     gc.set_threshold(100 * YOUNG_MAX)
-
-
-def pytest_ignore_collect(collection_path: Path) -> bool | None:
-    """Leave a test file to another run, unless it is in this run's shard."""
-    shard = zlib.crc32(collection_path.name.encode()) % SHARDS + 1
-    return True if collection_path.suffix == ".py" and shard != SHARD else None
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -157,15 +157,6 @@ def test_make_installs_only_what_a_target_needs(tmp_path, target, extras):
     assert re.findall(rf"environment.py {tmp_path} ?(.*)", plan) == [extras]
 
 
-@pytest.mark.parametrize(("workers", "shards"), [(0, "1/1"), (2, "1/2 2/2")])
-def test_make_unit_runs_every_shard(workers, shards):
-    command = ["make", "--old-file=.venv/test.stamp", "unit", f"WORKERS={workers}"]
-    command.append("PYTEST=sh -c 'echo $$TEST_SHARD'")
-    environ = {"PATH": os.environ["PATH"]}  # without the flags of an outer make
-    output = subprocess.check_output(command, cwd=ROOT, env=environ, text=True)
-    assert sorted(output.split()) == shards.split()
-
-
 def test_constraints_pin_every_dependency_to_an_allowed_version():
     lines = (ROOT / environment.CONSTRAINTS).read_text().splitlines()
     pairs = [line.split("==") for line in lines if not line.startswith("#")]
