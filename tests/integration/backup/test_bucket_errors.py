@@ -118,13 +118,16 @@ def test_hung_request_is_sent_again(server, monkeypatch):
 
 
 def test_timeout_grows_until_a_large_upload_fits_and_is_remembered(server, monkeypatch):
-    monkeypatch.setattr(stores, "_STALL_SECONDS", 0.02)
+    # The timeouts are 0.06, 0.24, 0.96 and 3.84 s. The second upload gets at least
+    # twice the time of the first, and so the last of these, which outlasts a stall.
+    monkeypatch.setattr(stores, "_STALL_SECONDS", 0.06)
     server.respond = lambda: time.sleep(0.5) or (200, [])
     store = open_store("s3://bucket")
     store.put("a", "b", bytes(1 << 20))
-    server.requests.clear()
-    store.put("a", "c", bytes(1 << 20))
-    assert len(server.requests) == 1
+    store.put("a", "c", bytes(2 << 20))
+    # The server may read an abandoned attempt late, so the size identifies the upload.
+    sizes = [int(headers["Content-Length"]) for headers in server.requests]
+    assert sizes.count(2 << 20) == 1
 
 
 def serve_behind_proxy(server, page, uses_page, listing, missing=(404, b"NoSuchKey")):

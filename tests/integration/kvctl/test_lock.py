@@ -19,6 +19,8 @@ from tests.support.servers import Implementation, kill_all, single_member, start
 
 # The child inherits standard output, so the pipe ends only when both have exited.
 STUBBORN = "trap 'echo terminated' TERM; (trap '' TERM; echo $ETCD_LOCK_KEY; sleep 600) & wait; wait"  # noqa: E501
+# After a loss, SIGKILL follows SIGTERM by a tenth of the TTL. A stall must fit between.
+GRACEFUL_TTL = "25"
 
 
 @pytest.fixture(scope="module")
@@ -130,7 +132,7 @@ def test_child_that_ignores_a_forwarded_signal_does_not_outlive_the_lock(lock):
 
 
 def test_lost_lock_stops_the_command_and_its_children(lock, kvctl):
-    holder = lock("--ttl", "5", "/d", "sh", "-c", STUBBORN)
+    holder = lock("--ttl", GRACEFUL_TTL, "/d", "sh", "-c", STUBBORN)
     kvctl("lease", "revoke", holder.stdout.readline().strip().removeprefix("/d/"))
     status, out, err = finish(holder)
     assert (status, out) == (76, "terminated\n")
@@ -139,7 +141,7 @@ def test_lost_lock_stops_the_command_and_its_children(lock, kvctl):
 
 def test_children_may_clean_up_after_a_loss_even_if_their_shell_exits(lock, kvctl):
     child = "trap 'sleep 0.1; echo clean' TERM; echo $ETCD_LOCK_KEY; sleep 600 & wait"
-    holder = lock("--ttl", "10", "/h", "sh", "-c", f"({child}) & wait")
+    holder = lock("--ttl", GRACEFUL_TTL, "/h", "sh", "-c", f"({child}) & wait")
     kvctl("lease", "revoke", holder.stdout.readline().strip().removeprefix("/h/"))
     assert finish(holder)[:2] == (76, "clean\n")
 
