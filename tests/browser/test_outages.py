@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import put, put_v3, start_without_health, write
-from tests.support.servers import HOST, free_ports
+from tests.support.servers import HOST, STALL_TOLERANT, free_ports
 
 # True once the page has fetched the other members' addresses.
 KNOWS_OTHERS = """() => performance.getEntriesByType("resource")
@@ -19,12 +19,8 @@ KNOWS_OTHERS = """() => performance.getEntriesByType("resource")
 
 @pytest.fixture(scope="module")
 def members(make_members):
-    """
-    Three members with a short election timeout, to keep the tests fast.
-
-    Each test must leave them healthy.
-    """
-    return make_members(3, **{"heartbeat-interval": 50, "election-timeout": 500})
+    """Three members. Each test must leave them healthy."""
+    return make_members(3, **STALL_TOLERANT)
 
 
 def leader_first(members):

@@ -43,6 +43,7 @@ from tests.support.polling import WAIT_TIMEOUT_SECONDS
 QUIET_SECONDS = 0.15
 LISTEN_SECONDS = 0.01
 LATE_SECONDS = 10.0
+RESPONSE_SECONDS = 30.0  # longer than any request timeout of the servers
 ATTEMPTS_MAX = 20
 
 
@@ -83,7 +84,7 @@ class ComparedServer:
     def exchange(self, data: bytes, *, head: bool = False) -> WireResponse:
         """Send an encoded request on the main connection, and read the response."""
         if self._main is None:
-            self._main = Connection(self.port)
+            self._main = Connection(self.port, RESPONSE_SECONDS)
         self._main.send(data)
         try:
             response = self._main.read_response(head=head)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 import time
 from collections.abc import Iterator
 
@@ -19,8 +20,10 @@ from tests.conformance.random_helpers import EXAMPLES
 from tests.conformance.rows import JsonStep, Row, names
 from tests.conformance.side_by_side import ServerPair
 from tests.frontend.v2.members_helpers import IDS
+from tests.support.polling import until
 from tests.support.servers import (
     ADVERTISED_PEER_URL,
+    STALL_TOLERANT,
     Implementation,
     Server,
     free_ports,
@@ -425,16 +428,18 @@ def test_random_membership_changes_match_etcd(drawn, leaders) -> None:
 def test_membership_change_that_would_lose_the_quorum_is_rejected(
     make_clusters,
 ) -> None:
-    clusters = make_clusters(**{"join-as-voter": True, "election-timeout": 500})
+    clusters = make_clusters(**{"join-as-voter": True}, **STALL_TOLERANT)
     pair = ServerPair(*sides(clusters, leader=True))
     ids: list[dict[str, str]] = []
+    leaders: list[Server] = []
     for servers, side in zip(clusters, pair.sides, strict=True):
         listed = json.loads(servers[0].fetch("/v2/members")[2])["members"]
         others = [item for item in servers if item.port != side.port]
         ids.append({item["name"]: item["id"] for item in listed})
         ids[-1]["dead"], ids[-1]["alive"] = (ids[-1][item.name] for item in others)
+        leaders += [item for item in servers if item not in others]
         others[0].kill()
-    time.sleep(1.2)  # wait for the leader to notice
+    until(lambda: all(map(_has_noticed_a_failure, leaders)))
 
     steps: list[tuple[JsonStep | str, int]] = [
         ("GET /v2/keys/", 200),
@@ -455,6 +460,13 @@ def test_membership_change_that_would_lose_the_quorum_is_rejected(
         assert seen[0] == seen[1], step
         assert seen[1].startswith(f"HTTP/1.1 {status} "), step
     pair.close()
+
+
+def _has_noticed_a_failure(leader: Server) -> bool:
+    metrics = leader.fetch("/metrics")[2].decode()
+    if leader.implementation is Implementation.KVD:
+        return '\nkvd_unreachable_members{role="voter"} 1' in metrics
+    return len(re.findall(r"(?m)^etcd_network_active_peers\S* 1$", metrics)) == 1
 
 
 def _with_id(step: JsonStep | str, known: dict[str, str]) -> JsonStep | str:

@@ -13,11 +13,10 @@ from tests.conformance.conftest import STEADY, SUBJECT
 from tests.conformance.rows import JsonStep, Step
 from tests.conformance.side_by_side import ComparedServer
 from tests.support.polling import until
-from tests.support.servers import Implementation, Server
+from tests.support.servers import ELECTION_MS, STALL_TOLERANT, Implementation, Server
 
 pytestmark = pytest.mark.oracle
 
-ELECTION_MS = 500
 TIMEOUT_SECONDS = 5.0 + 2 * ELECTION_MS / 1000
 SERVED_WITHOUT_QUORUM = (
     "GET /v2/keys/a",
@@ -61,9 +60,8 @@ def clusters(make_clusters) -> list[list[Server]]:
 
 @pytest.fixture(scope="module")
 def failing(make_clusters) -> list[list[Server]]:
-    """Clusters with a short election timeout, for tests that kill members."""
-    options = {"heartbeat-interval": 100, "election-timeout": ELECTION_MS}
-    return make_clusters(**options)
+    """Clusters with a shorter election timeout, for tests that kill members."""
+    return make_clusters(**STALL_TOLERANT)
 
 
 def _names(servers: list[Server]) -> dict[str, str]:

@@ -32,6 +32,10 @@ ADVERTISED_CLIENT_URL = "http://127.0.0.1:12379"
 # At the default cost, a login on an overloaded test machine can take longer than a
 # client's timeout.
 CHEAP_PASSWORDS: Final = {"bcrypt-cost": 4}
+# For tests that wait for an election timeout, and would fail after an unplanned
+# election. A stall of two seconds causes none.
+ELECTION_MS: Final = 2500
+STALL_TOLERANT: Final = {"election-timeout": ELECTION_MS}
 
 
 class Implementation(Enum):

@@ -20,6 +20,7 @@ from tests.support.nameserver import name_server
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.support.servers import (
     HOST,
+    STALL_TOLERANT,
     Implementation,
     Server,
     ServerLocation,
@@ -31,7 +32,6 @@ from tests.support.servers import (
 )
 
 PEERS = "initial-advertise-peer-urls"
-FAST = {"heartbeat-interval": 50, "election-timeout": 500}
 _tokens = itertools.count(1)
 
 
@@ -70,7 +70,7 @@ def initial_members(
     make: Implementation, directory: Path, count: int, **options: object
 ) -> list[Server]:
     """Create unstarted members without an ``initial-cluster`` option."""
-    members = cluster(make, directory, count, **{**FAST, **options})
+    members = cluster(make, directory, count, **{**STALL_TOLERANT, **options})
     for item in members:
         del item.options["initial-cluster"]
     return members

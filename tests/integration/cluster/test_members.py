@@ -20,12 +20,9 @@ from tests.integration.cluster.dynamic_cluster import (
 )
 from tests.integration.conftest import SUBJECT
 from tests.support.polling import until
-from tests.support.servers import HOST, Server, free_ports
+from tests.support.servers import HOST, STALL_TOLERANT, Server, free_ports
 
 pytestmark = pytest.mark.slow
-
-# Use short timeouts, because each test waits for several elections.
-ELECTION = {"heartbeat-interval": 50, "election-timeout": 500}
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +30,7 @@ def grow(tmp_path_factory) -> Iterator[Callable[..., DynamicCluster]]:
     """A factory for running clusters of a given size."""
     made: list[DynamicCluster] = []
 
-    def make(size: int, election: dict[str, int] = ELECTION) -> DynamicCluster:
+    def make(size: int, election: dict[str, int] = STALL_TOLERANT) -> DynamicCluster:
         directory = tmp_path_factory.mktemp("growing")
         made.append(DynamicCluster(SUBJECT, directory, size, **election))
         made[-1].start()

@@ -16,6 +16,7 @@ from tests.support.certificates import make_certificates
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import (
     HOST,
+    STALL_TOLERANT,
     Implementation,
     Server,
     cluster,
@@ -30,7 +31,6 @@ from tests.support.servers import (
 pytestmark = pytest.mark.slow
 
 REFRESHED = {"proxy-refresh-interval": 200}
-SMALL = {"heartbeat-interval": 50, "election-timeout": 500}
 
 
 @pytest.fixture
@@ -146,7 +146,7 @@ def test_proxy_forwards_watches_and_streams_without_buffering(
 
 
 def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
-    servers = cluster(Implementation.KVD, tmp_path, 3, **SMALL)
+    servers = cluster(Implementation.KVD, tmp_path, 3, **STALL_TOLERANT)
     started.extend(servers)
     start_all(servers)
     proxy = proxy_for(
@@ -184,7 +184,7 @@ def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
 def test_proxy_tracks_new_members_and_restarts_from_its_data_dir(
     started, connect, tmp_path
 ):
-    (first,) = servers = cluster(Implementation.KVD, tmp_path, 1, **SMALL)
+    (first,) = servers = cluster(Implementation.KVD, tmp_path, 1, **STALL_TOLERANT)
     started.append(first)
     start_all(servers)
     proxy = proxy_for(
@@ -201,7 +201,7 @@ def test_proxy_tracks_new_members_and_restarts_from_its_data_dir(
         connect(proxy), peer_url
     )  # a member is added through the proxy
     assert status == 201, body
-    second = cluster(Implementation.KVD, tmp_path / "second", 1, **SMALL)[0]
+    second = cluster(Implementation.KVD, tmp_path / "second", 1, **STALL_TOLERANT)[0]
     second.options |= {
         "name": "m2",
         "listen-client-urls": f"http://127.0.0.1:{client_port}",

@@ -24,7 +24,7 @@ from kvd.client.v2 import Client, Event
 from kvd.embedding import InProcess, local_client, resource, v3_client
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.support.reactor_thread import react
-from tests.support.servers import HOST, free_ports
+from tests.support.servers import ELECTION_MS, HOST, free_ports
 
 
 def configurations(directory):
@@ -47,8 +47,7 @@ def configurations(directory):
                 listen_client_urls=client,
                 advertise_client_urls=client,
                 initial_cluster=tuple(peers.items()),
-                heartbeat_interval=50,
-                election_timeout=500,
+                election_timeout=ELECTION_MS,
                 bcrypt_cost=4,  # The default cost would only slow the tests down.
             )
         )
