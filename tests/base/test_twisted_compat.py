@@ -23,6 +23,7 @@ from kvd.errors import ConfigError
 from kvd.net.http_client import connection_pool
 from kvd.net.tls.settings import TlsSettings
 from tests.net.tls.helpers import Certificates
+from tests.support.sources import source_nodes
 
 ROOT = Path(__file__).parents[2]
 LIBRARIES = {"twisted", "OpenSSL", "klein", "treq"}
@@ -42,7 +43,9 @@ def library_names():
         for library in (twisted, OpenSSL)
         for path in Path(library.__file__).parent.rglob("*.py")
         if "test" not in path.relative_to(Path(library.__file__).parent).parts
-        for name in re.findall(r"\b_[A-Za-z]\w*", path.read_text(encoding="utf-8"))
+        for name in re.findall(
+            r"_(?<!\w_)[A-Za-z]\w*", path.read_text(encoding="utf-8")
+        )
     } - STANDARD
 
 
@@ -93,7 +96,7 @@ def private_uses(nodes, inherited=frozenset()):
 
 def test_only_the_twisted_compat_module_uses_private_names_of_libraries():
     sources = {
-        path.relative_to(ROOT).as_posix(): nodes_of(path.read_text(encoding="utf-8"))
+        path.relative_to(ROOT).as_posix(): source_nodes(path)
         for package in ("kvd", "twisted")
         for path in (ROOT / package).rglob("*.py")
         if path.name != "twisted_compat.py"

@@ -18,7 +18,7 @@ DOCUMENTED = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 
 def cited_codes(source):
     """Return the rule codes in the comments and docstrings of a module."""
-    if not RULE_CODE.search(source):
+    if not re.search(r"[AKMPRSTW]\d\d\b", source):  # much faster than RULE_CODE
         return []
     tokens = tokenize.generate_tokens(io.StringIO(source).readline)
     texts = [token.string for token in tokens if token.type == tokenize.COMMENT]

@@ -18,6 +18,7 @@ import kvd
 from kvd.base.process.logs import version_string
 from tests.support.distributions import built, copy_project, run_command
 from tests.support.pythons import SUPPORTED
+from tests.support.sources import source_nodes
 
 ROOT = Path(__file__).parents[2]
 
@@ -233,7 +234,7 @@ def test_compiled_modules_have_no_slice_bounds_with_side_effects():
         f"{file}:{call.lineno}"
         for files in compiled_modules().values()
         for file in files
-        for bounds in ast.walk(ast.parse(file.read_text()))
+        for bounds in source_nodes(file)
         if isinstance(bounds, ast.Slice)
         for call in ast.walk(bounds)
         if isinstance(call, ast.Call)
@@ -261,7 +262,7 @@ def test_compiled_generators_do_not_catch_two_exception_types_in_one_variable():
         f"{path.name}: {function.name}: {name}"
         for paths in compiled_modules().values()
         for path in paths
-        for function in ast.walk(ast.parse(path.read_text()))
+        for function in source_nodes(path)
         if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef)
         for name in exception_variables_with_two_types(function)
     ]

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.sources import source_nodes
+
 ROOT = Path(__file__).parents[2]
 # Quoted messages that come from the operating system or etcdctl, not from kvd.
 OTHERS = {
@@ -33,7 +35,7 @@ def templates():
     """Return all string literals in kvd, with ``...`` for their placeholders."""
     found = []
     for path in (ROOT / "kvd").rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+        for node in source_nodes(path):
             match node:
                 case ast.Constant(value=str(text)):
                     found.append(re.sub(r"\{[^{}]*\}", "...", text))
@@ -57,7 +59,7 @@ def test_troubleshooting_page_has_quoted_log_messages_to_check():
 @pytest.mark.parametrize("quote", [item for item in quotes() if item not in OTHERS])
 def test_every_message_quoted_on_the_troubleshooting_page_exists_in_the_source(quote):
     words = quote.removeprefix("...").removesuffix("...").strip()
-    assert [text for text in TEMPLATES if words in text]
+    assert any(words in text for text in TEMPLATES)
 
 
 def titles(page):

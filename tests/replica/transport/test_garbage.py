@@ -29,6 +29,7 @@ from kvd.replica.transport.settings import PeerSettings
 from tests.replica.transport.garbage_helpers import box
 from tests.replica.transport.network import TransportCluster
 from tests.replica.transport.raw_peer import RawPeerClient
+from tests.support.sources import source_nodes
 
 
 def garbage_boxes():
@@ -194,7 +195,7 @@ def test_source_code_never_uses_pickle_or_eval_on_network_or_disk_data():
     seen = 0
     for path in pathlib.Path(kvd.__file__).parent.rglob("*.py"):
         seen += 1
-        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+        for node in source_nodes(path):
             names = []
             if isinstance(node, ast.Import):
                 names = [item.name.split(".")[0] for item in node.names]
