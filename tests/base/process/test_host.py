@@ -126,7 +126,6 @@ def restore_process(monkeypatch):
     yield
     sys.setswitchinterval(switch)
     gc.set_threshold(*thresholds)
-    gc.unfreeze()
     gc.callbacks[:] = callbacks
     for observer in set(globalLogPublisher._observers) - set(observers):
         globalLogPublisher.removeObserver(observer)
@@ -262,6 +261,7 @@ def test_clean_exit_does_not_bypass_interpreter_shutdown_with_os_exit(exit_statu
 
 @pytest.mark.usefixtures("restore_process")
 def test_data_loaded_at_startup_is_excluded_from_garbage_collection_by_gc_freeze():
+    gc.unfreeze()
     Standalone(FakeReactor()).on_recovered()
     assert gc.get_freeze_count() > 0
 

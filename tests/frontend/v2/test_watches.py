@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import io
 import json
 import weakref
 
@@ -20,16 +21,14 @@ def watch(query: str = "", path: str = "/a", version: str = "1.1") -> str:
 
 def chunks(data: bytes) -> tuple[list[bytes], bool]:
     """Return the chunks of a chunked body, and whether the body has ended."""
-    chunks = []
-    while data:
-        size, _, data = data.partition(b"\r\n")
+    chunks, body = [], io.BytesIO(data)
+    while size := body.readline():
         length = int(size, 16)
         if not length:
-            assert data == b"\r\n"
+            assert body.read() == b"\r\n"
             return chunks, True
-        chunks.append(data[:length])
-        assert data[length : length + 2] == b"\r\n"
-        data = data[length + 2 :]
+        chunks.append(body.read(length))
+        assert body.read(2) == b"\r\n"
     return chunks, False
 
 

@@ -116,12 +116,15 @@ def test_headers_of_open_streams_count_toward_the_memory_use_of_their_connection
 ):
     port = make_port(client_memory_bytes=MIB // 4)
     client, other = RawClient(port, address="a"), RawClient(port, address="b")
-    large = [*WAIT, ("a", "b" * 10_000)]
-    other.send(headers(1, large))
-    client.send(*[headers(2 * number + 1, large) for number in range(15)])
+    large, flags = block([*WAIT, ("a", "b" * 10_000)]), END_HEADERS | frames.END_STREAM
+    requests = [
+        frame(frames.HEADERS, flags, 2 * number + 1, large) for number in range(30)
+    ]
+    other.send(requests[0])
+    client.send(*requests[:15])
     assert port.admission.ledger.used_bytes > 100_000
     assert client.end == "open"
-    client.send(*[headers(2 * number + 1, large) for number in range(15, 30)])
+    client.send(*requests[15:])
     assert (client.end, other.end) == ("aborted", "open")
     assert port.admission.ledger.used_bytes == 0
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import weakref
 from itertools import pairwise
@@ -32,6 +33,12 @@ from tests.net.tls.helpers import Certificates, TlsSession
 @pytest.fixture(scope="module")
 def certificates():
     return Certificates()
+
+
+@pytest.fixture(autouse=True)
+def _no_system_cas(monkeypatch):
+    """No test here needs the system's CAs, which take longer to load than it runs."""
+    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
 
 
 class TlsConversation:
