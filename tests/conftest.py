@@ -16,11 +16,15 @@ import kvd.base.value_class
 from kvd.base.process.gc_pauses import YOUNG_MAX
 from kvd.base.process.logs import is_compiled
 from tests.support import hangs
+from tests.support.sizes import random_runs
 from tests.support.variables import remove_user_settings
 
 # Disable Hypothesis's timing checks, so that a busy machine cannot fail a test.
 settings.register_profile(
-    "no-deadline", deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    "no-deadline",
+    deadline=None,
+    max_examples=random_runs(100),
+    suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("no-deadline")
 

@@ -29,6 +29,7 @@ from kvd.raft.messages import (
     TimeoutNow,
     VoteResponse,
 )
+from tests.support.sizes import random_runs
 
 modest = settings(max_examples=60, deadline=None)
 
@@ -145,7 +146,7 @@ def test_truncated_or_padded_message_is_rejected(message, data):
             codec.decode_message(wrong)
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=random_runs(150), deadline=None)
 @given(messages, st.data())
 def test_message_with_a_corrupt_byte_decodes_or_raises_peer_error(message, data):
     encoded = bytearray(codec.encode_message(message))

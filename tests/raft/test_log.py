@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from kvd.errors import InvariantViolated
 from kvd.raft.log import ENTRY_OVERHEAD_BYTES, UNKNOWN_TERM, Log, make_entries
 from kvd.raft.messages import ConfigChangeKind, Entry, EntryKind
+from tests.support.sizes import random_runs
 
 from .network import change_entry, log_of, normal_entry
 
@@ -124,7 +125,7 @@ def test_log_finds_the_longest_run_of_entries_from_an_index_within_a_byte_limit(
         assert size + sizes[fitting] > limit
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=random_runs(100), deadline=None)
 @given(
     st.lists(st.binary(max_size=30), min_size=1, max_size=10),
     st.integers(0, 300),

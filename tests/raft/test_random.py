@@ -12,8 +12,9 @@ from tests.raft.random_helpers import (
     run_random_removals,
     storm,
 )
+from tests.support.sizes import random_runs
 
-SEEDS = 50
+SEEDS = random_runs(50)
 
 
 def seeds():

@@ -7,6 +7,7 @@ from kvd.raft.log import ENTRY_OVERHEAD_BYTES
 from kvd.raft.messages import NO_MEMBER, RaftRole
 from tests.raft.network import Network
 from tests.raft.random_helpers import run_random_removals, storm
+from tests.support.sizes import random_runs
 
 
 def check_role(state):
@@ -77,7 +78,7 @@ def check_snapshots(state):
 CHECKS = (check_role, check_timers, check_transfer, check_disk, check_snapshots)
 
 
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", range(random_runs(15)))
 @pytest.mark.parametrize("run", [storm, run_random_removals])
 def test_raft_state_invariants_hold_under_random_faults(monkeypatch, run, seed):
     has_ready, roles = Raft.has_ready, set()

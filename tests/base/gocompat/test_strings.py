@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from kvd.base.gocompat import strings
 from tests.support.reactor_timing import ITERATION_MAX_MS, iteration_ms
+from tests.support.sizes import random_runs
 
 MS = 10**6
 MIB = 2**20
@@ -113,7 +114,7 @@ def reference_unescape(data: bytes) -> bytes | str:
     return bytes(out)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=random_runs(200), deadline=None)
 @given(st.text(alphabet="%%%%==4aF\r\n_ .", max_size=16))
 def test_unescape_matches_go_reference_implementation(text):
     data = text.encode()
@@ -164,7 +165,7 @@ def quoted_end(text: bytes) -> int | None:
     return None
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=random_runs(200), deadline=None)
 @given(st.text(alphabet='\\\\\\""(x\n', max_size=12))
 def test_quoted_content_type_parameter_is_valid_exactly_when_it_is_valid_in_go(text):
     value = f'"{text}'.encode()

@@ -13,6 +13,7 @@ from kvd.store.mvcc.rpc_errors import COMPACTED, RequestRejected
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import RawClient, headers
 from tests.support.admission import assert_nothing_is_charged, ticking_clock
+from tests.support.sizes import random_runs
 
 HEAD = [(":scheme", "http"), ("content-type", "application/grpc")]
 HTTP = [("GET", "/v2/keys/a?wait=true"), ("GET", "/version"), ("PUT", "/v2/keys/a")]
@@ -137,7 +138,7 @@ class RandomScenario:
             self.port.site.drain(100)
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=random_runs(100), deadline=None)
 @given(
     st.lists(STEPS, max_size=30),
     st.booleans(),

@@ -14,6 +14,7 @@ from kvd.frontend.grpc.requests import (
 )
 from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, RequestRejected
 from kvd.store.protobuf import messages as pb
+from tests.support.sizes import random_runs
 
 TXN = pb.METHODS["/etcdserverpb.KV/Txn"]
 RANGE = pb.METHODS["/etcdserverpb.KV/Range"]
@@ -81,7 +82,7 @@ def count(message) -> int:
     return total
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=random_runs(100), deadline=None)
 @given(TREES)
 def test_protobuf_fields_are_counted_at_all_nesting_depths(txn):
     shape = build_message_schema(pb.TxnRequest.DESCRIPTOR)

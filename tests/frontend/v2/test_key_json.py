@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from kvd.frontend.v2 import key_json
 from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.store.v2.events import Event, NodeView
+from tests.support.sizes import random_runs
 
 NOW = 1_700_000_000 * 10**9
 SECOND = 10**9
@@ -111,7 +112,7 @@ ROOTS = st.lists(NODES, max_size=3).map(
 )
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=random_runs(100), deadline=None)
 @given(TEXTS)
 def test_string_json_matches_the_reference_implementation(text):
     assert key_json.encode(key_json.quoted(text)) == slow_string(text).encode()

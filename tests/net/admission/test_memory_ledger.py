@@ -13,6 +13,7 @@ from kvd.net.admission.memory_ledger import (
     Stage,
 )
 from tests.net.admission.harness import BUDGET, MIB, PROGRESS_SECONDS
+from tests.support.sizes import random_runs
 
 POOL = 6 * MIB
 """The pool for requests of 64 KiB to 1 MiB."""
@@ -290,7 +291,7 @@ def test_stream_waiting_on_the_server_is_never_canceled_as_stalled(member):
     assert not member.clock.getDelayedCalls()
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(random_runs(20)))
 def test_random_operations_leak_no_reserved_memory_and_no_waiting_request(member, seed):
     chance = random.Random(seed)
     flows = [

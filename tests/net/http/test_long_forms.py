@@ -16,6 +16,7 @@ from kvd.net.http.exchange import Request
 from kvd.net.http.headers import HeaderBlockCache
 from kvd.net.http.query import parse_form_into
 from tests.support.admission import admission_control, step_clock, ticking_clock
+from tests.support.sizes import random_runs
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 BLOCK = HeaderBlockCache().parse(f"Host: k\r\n{FORM}".strip().encode(), False)
@@ -30,7 +31,7 @@ def put(value: str = LONG) -> str:
 
 
 @settings(
-    max_examples=200,
+    max_examples=random_runs(200),
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture],
 )

@@ -9,10 +9,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.support.admission import assert_nothing_is_charged
+from tests.support.sizes import random_runs
 
 FORM = b"Content-Type: application/x-www-form-urlencoded\r\n"
 SETTINGS = settings(
-    max_examples=60,
+    max_examples=random_runs(60),
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture],
 )

@@ -9,6 +9,7 @@ from kvd.net.http2 import frames
 from kvd.net.http2.frames import PREFACE, frame
 from tests.net.http2.reference_checks import FrameLayerChecker, H2Checker
 from tests.net.http2.wire import REQUEST, block
+from tests.support.sizes import random_runs
 
 WRONG_FIELDS = [
     [("connection", "close")],
@@ -92,7 +93,7 @@ FRAMES = st.one_of(
 RESETS = others(frames.RST_STREAM, [bytes(4), bytes(3)], st.just(0))
 
 
-@settings(max_examples=60)
+@settings(max_examples=random_runs(60))
 @given(st.lists(FRAMES | RESETS, max_size=12), st.lists(st.booleans(), max_size=12))
 def test_frame_layer_accepts_the_same_frames_as_h2(sent, answers):
     ours, theirs = FrameLayerChecker(), H2Checker()

@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.net.http2.header_decoder import HeaderBlockError, HeaderDecoder
+from tests.support.sizes import random_runs
 
 TEXT = st.text("abcdefgh-019", min_size=1, max_size=12).map(str.encode)
 NAMES = st.one_of(st.sampled_from([b":path", b"cookie", b"a", b"x" * 1000]), TEXT)
@@ -46,7 +47,7 @@ FRAGMENTS = st.one_of(
 RESIZED_OFTEN = re.compile(rb"(?:[ ->]|\?[\x80-\xff]*[\0-\x7f]){3}")
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=random_runs(200), deadline=None)
 @given(st.lists(st.lists(FRAGMENTS, max_size=6).map(b"".join), max_size=4))
 def test_decoder_agrees_with_hpack_on_random_blocks(blocks):
     ours, library = decoder(), Decoder(max_header_list_size=1 << 20)

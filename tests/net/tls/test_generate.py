@@ -17,6 +17,7 @@ from kvd.net.tls.port import TlsPort
 from kvd.net.tls.settings import TlsSettings
 from tests.net.tls.helpers import TlsSession
 from tests.support.certificates import make_certificates
+from tests.support.sizes import random_runs
 
 
 def port(directory, name, **others):
@@ -87,7 +88,7 @@ STEPS = (
 )
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(random_runs(12)))
 def test_revoked_client_stays_revoked_after_later_runs(tmp_path, seed):
     """Add clients, revoke, renew and add a host, in random order."""
     make_certificates(

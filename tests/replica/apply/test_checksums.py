@@ -19,6 +19,7 @@ from kvd.store.v2.tree import BUCKET_MAX
 from tests.replica.apply.conftest import Machines
 from tests.store.v2.states import state_of
 from tests.support.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
+from tests.support.sizes import random_runs
 
 
 def run_checksum(checking):
@@ -113,7 +114,7 @@ def test_any_state_change_changes_the_checksum(change):
     assert request_checksum(machines) != before
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=random_runs(60), deadline=None)
 @given(number=st.integers(0, 19), bit=st.integers(0, 30 * 8 - 1))
 def test_flipped_bit_changes_the_checksum(number, bit):
     machines = machines_with_keys()

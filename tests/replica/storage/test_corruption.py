@@ -34,6 +34,7 @@ from tests.replica.storage.fakes import (
     state,
 )
 from tests.replica.storage.tail_rule_helpers import offsets
+from tests.support.sizes import sized
 
 
 def crash(machine):
@@ -184,7 +185,7 @@ def test_bit_flip_after_the_last_saved_record_does_not_prevent_startup():
 def test_bit_flip_in_a_record_covered_by_a_snapshot_does_not_prevent_startup(last):
     machine, path, starts = with_snapshot(3, last=last)
     expected = started(clone(machine))
-    for at in range(SEGMENT_HEADER_BYTES, starts[4]):
+    for at in range(SEGMENT_HEADER_BYTES, starts[4], sized(1, small=3)):
         other = clone(machine)
         other.bytes_of(path)[at] ^= 1 << at % 7
         assert backed_up(other) == expected[0]

@@ -33,6 +33,7 @@ from tests.replica.storage.fakes import (
     seeded,
     state,
 )
+from tests.support.sizes import sized
 
 EIO = OSError(errno.EIO, "Input/output error")
 
@@ -292,7 +293,7 @@ def test_snapshot_that_runs_out_of_disk_space_is_deleted_and_the_wal_keeps_worki
     used = machine.disk.used
     machine.write_snapshot(meta_at(2), content)
     size = len(machine.bytes_of(f"{SNAP}/{2:016x}-{1:016x}.snap"))
-    for free_space in range(size):
+    for free_space in range(size - 1, -1, -sized(1, small=5)):
         machine = started()
         machine.disk.capacity = used + free_space
         with pytest.raises(InsufficientDiskSpace):

@@ -30,6 +30,7 @@ from tests.replica.storage.fakes import (
     meta_at,
     state,
 )
+from tests.support.sizes import sized
 
 COMPLETE = "no log entries were left out"
 
@@ -50,7 +51,7 @@ def test_salvage_either_recovers_all_data_or_reports_the_loss(segment_bytes, mas
     # Entry 6 of term 1 was in the log before a new leader replaced it.
     earlier = history(entries(1, 6))
     for path in files(machine):
-        for at in range(0, len(machine.bytes_of(path)), 7):
+        for at in range(0, len(machine.bytes_of(path)), sized(7, small=21)):
             other = clone(machine)
             other.disk.calls.clear()
             other.bytes_of(path)[at] ^= mask

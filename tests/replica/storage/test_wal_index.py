@@ -8,13 +8,14 @@ import pytest
 from kvd.errors import StorageError
 from kvd.replica.storage.wal_index import EXTENT_BYTES, EXTENT_ENTRIES
 from tests.replica.storage.fakes import StorageFixture, entries, entry, meta_at, state
+from tests.support.sizes import random_runs
 
 
 def read(machine, first, last):
     return machine.do(machine.persistence.read_entries(first, last))
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(random_runs(10)))
 def test_wal_reads_match_a_list_through_overwrites_rotations_and_restarts(seed):
     random, log, term = Random(seed), [], 1
     machine = StorageFixture(segment_bytes=random.choice((1, 700, 1 << 20))).open()

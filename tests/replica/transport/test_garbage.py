@@ -29,6 +29,7 @@ from kvd.replica.transport.settings import PeerSettings
 from tests.replica.transport.garbage_helpers import box
 from tests.replica.transport.network import TransportCluster
 from tests.replica.transport.raw_peer import RawPeerClient
+from tests.support.sizes import random_runs
 from tests.support.sources import source_nodes
 
 
@@ -256,7 +257,7 @@ def test_peer_that_does_not_read_its_responses_is_dropped():
     assert raw.stream.other.lost
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=random_runs(60), deadline=None)
 @given(st.lists(st.binary(max_size=200), max_size=20))
 def test_random_bytes_on_an_inbound_peer_connection_never_raise(pieces):
     cluster = TransportCluster().start()
@@ -335,7 +336,7 @@ def test_random_amp_boxes_on_inbound_and_outbound_connections_never_raise(
 
 
 @given(st.lists(st.binary(min_size=1, max_size=300), max_size=20), st.randoms())
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=random_runs(100), deadline=None)
 def test_messages_are_reassembled_from_arbitrarily_split_chunks(messages, chance):
     stream = b"".join(map(frame_message, messages))
     reassembly = MessageReassembler(1000)
@@ -365,7 +366,7 @@ def test_messages_are_reassembled_from_arbitrarily_split_chunks(messages, chance
     ),
     st.randoms(),
 )
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=random_runs(100), deadline=None)
 def test_fast_parser_for_message_batches_matches_twisteds_amp_parser(boxes, chance):
     stream = b"".join(boxes)
     cuts = sorted(chance.randint(0, len(stream)) for _ in range(chance.randint(0, 6)))

@@ -13,6 +13,7 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import mod_revision_of
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import IncrementalApply
+from tests.support.sizes import random_runs
 
 from .conftest import Model, Subject, finished
 
@@ -117,7 +118,10 @@ def test_snapshot_taken_midway_through_garbage_collecting_a_deletion_is_restorab
 
 
 @pytest.mark.usefixtures("_small_steps")
-@settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=random_runs(60),
+    suppress_health_check=[HealthCheck.function_scoped_fixture],
+)
 @given(histories, st.integers(2, 20), st.integers(0, 20))
 @example([[(key, b"")] for key in KEYS], 5, 0)
 def test_garbage_collection_can_interleave_with_a_multi_step_write(

@@ -15,6 +15,7 @@ from kvd.store.mvcc.importing import (
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.protobuf import messages as pb
 from tests.store.mvcc.conftest import Subject, finished
+from tests.support.sizes import random_runs
 
 
 def kv(key, created=5, modified=7, version=2, **more):
@@ -182,7 +183,7 @@ def test_imported_keys_that_share_a_revision_stay_distinct_in_an_etcd_export(sub
     assert names == sorted(set(names))
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(random_runs(20)))
 def test_checksum_after_imports_does_not_depend_on_garbage_collection_or_restores(seed):
     random, eager, lazy = Random(seed), Subject(), Subject()
     eager.grant(1)

@@ -8,12 +8,13 @@ from hypothesis import strategies as st
 from kvd.store.mvcc import interval_tree
 from kvd.store.mvcc.interval_tree import IntervalTree
 from kvd.store.mvcc.intervals import contains
+from tests.support.sizes import random_runs
 
 keys = st.text("abc", max_size=3).map(str.encode)
 intervals = st.tuples(keys, st.one_of(st.none(), keys))
 
 
-@settings(max_examples=300)
+@settings(max_examples=random_runs(300))
 @given(st.lists(intervals, max_size=60), st.lists(keys, max_size=9))
 def test_tree_finds_exactly_the_intervals_that_contain_a_key(given_, queries):
     subject, model = IntervalTree(), set()

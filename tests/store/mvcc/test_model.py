@@ -22,6 +22,7 @@ from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
+from tests.support.sizes import random_runs
 
 from .conftest import Model, Subject, finished
 
@@ -219,7 +220,7 @@ def test_kv_hashes_match_a_reference_hash_and_survive_compaction_and_snapshots(t
     check(other, model)
 
 
-@settings(max_examples=80, deadline=None)
+@settings(max_examples=random_runs(80), deadline=None)
 @given(steps)
 def test_store_size_is_the_same_after_a_restore(taken):
     subject, model = Subject(), Model()

@@ -20,6 +20,7 @@ from kvd.store.mvcc.put_fast_path import (
 )
 from kvd.store.protobuf import messages as pb
 from kvd.store.protobuf.wire import varint
+from tests.support.sizes import random_runs
 
 from .conftest import Subject, finished
 
@@ -66,7 +67,7 @@ def body_of(request):
     return pb.Request(**{kind: request}).SerializeToString()
 
 
-@settings(max_examples=150)
+@settings(max_examples=random_runs(150))
 @given(
     st.lists(
         st.one_of(txns, txns, puts, st.sampled_from(["delete", "revoke"])), max_size=9
@@ -94,7 +95,7 @@ def test_put_fast_path_gives_the_same_results_and_state_as_the_general_path(requ
         )
 
 
-@settings(max_examples=200)
+@settings(max_examples=random_runs(200))
 @given(txns, st.data())
 def test_hand_written_put_parser_gives_the_same_result_as_the_protobuf_library(
     txn, data

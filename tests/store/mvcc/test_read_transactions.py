@@ -10,6 +10,7 @@ from kvd.store.mvcc import ranges, rpc_errors, transaction
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
+from tests.support.sizes import random_runs
 
 from .conftest import Subject, finished
 
@@ -72,7 +73,7 @@ def change_randomly(subject, chance):
         restore(subject)
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(random_runs(30)))
 def test_read_only_transaction_interleaved_with_writes_gives_an_atomic_result(seed):
     chance, subject = Random(seed), Subject()
     for key in KEYS:

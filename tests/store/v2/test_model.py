@@ -11,6 +11,7 @@ from kvd.store.v2 import store, tree
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
 from tests.store.v2.states import state_of
+from tests.support.sizes import random_runs
 
 from .conftest import NOW, SECOND, Subject
 
@@ -259,7 +260,7 @@ restarts = st.just("restart")
 
 
 @given(st.lists(st.one_of(commands, commands, commands, watches, restarts)))
-@settings(max_examples=70, deadline=None)
+@settings(max_examples=random_runs(70), deadline=None)
 def test_store_matches_the_reference_model(steps):
     model, subject = Model(), Subject(V2)
     seen = []
@@ -313,7 +314,7 @@ def test_store_matches_the_reference_model_when_all_directories_use_hash_buckets
 
 
 @given(st.lists(st.one_of(commands, commands, restarts), max_size=60))
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=random_runs(150), deadline=None)
 def test_store_matches_the_reference_model_when_all_paths_are_compressed(steps):
     bounds = store.CHAIN_MIN, tree.CHAIN_MIN
     store.CHAIN_MIN = tree.CHAIN_MIN = 1
@@ -343,7 +344,7 @@ def test_store_matches_the_reference_model_when_all_paths_are_compressed(steps):
 
 
 @given(st.sets(paths), st.sets(paths))
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=random_runs(150), deadline=None)
 def test_directory_removal_notifies_only_watchers_of_existing_descendants(
     made, watched
 ):

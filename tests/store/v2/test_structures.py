@@ -18,6 +18,7 @@ from kvd.store.v2.expiry import ExpiryIndex
 from kvd.store.v2.machine import V2
 from kvd.store.v2.tree import Directory, encode_file_node
 from tests.store.v2.states import state_of
+from tests.support.sizes import random_runs, sized
 
 from .conftest import NOW, Subject, restore
 
@@ -307,7 +308,7 @@ def test_truncated_snapshot_is_rejected_at_every_length():
 
 
 @given(st.data())
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=random_runs(300), deadline=None)
 def test_snapshot_with_a_changed_byte_raises_nothing_but_storage_error(data):
     subject = Subject()
     subject.set("/a/b", "1", expiration_ns=NOW)
@@ -483,12 +484,13 @@ def test_splitting_an_ordinary_directory_as_if_it_were_a_chain_raises_an_error()
         d.split_directory_chain(["a", "b"])
 
 
-def test_key_nested_3000_levels_deep_does_not_hit_the_recursion_limit():
+def test_deeply_nested_key_does_not_hit_the_recursion_limit():
     subject = Subject()
-    path = "/d" * 3_000
+    depth = sized(3_000, small=1_200)
+    path = "/d" * depth
     subject.set(path, "1")
     deep = subject.v2.get("/", recursive=True, sorted=True).node
-    for _ in range(3_000):
+    for _ in range(depth):
         (deep,) = deep.nodes
     assert deep.value == "1"
     again = subject.restarted()
@@ -531,7 +533,7 @@ def test_removing_an_absent_key_from_the_expiry_index_does_nothing():
 
 
 @given(st.lists(expiring), st.lists(expiring), st.sampled_from(["/a", "/a/b", "/b"]))
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=random_runs(150), deadline=None)
 def test_expiry_index_behaves_like_a_sorted_list_under_random_operations(
     initial, steps, gone
 ):

@@ -19,6 +19,7 @@ from kvd.store.v2.commands import (
 from kvd.store.v2.expiry import expiration_for_new_node, expiration_from_ttl
 from kvd.store.v2.machine import V2
 from kvd.store.v2.text import encode_text
+from tests.support.sizes import random_runs
 
 SECOND = 1_000_000_000
 NOW = 1_700_000_000 * SECOND
@@ -51,7 +52,7 @@ instants = st.integers(min_value=-(2**63), max_value=2**63 - 1).filter(bool)
     st.none() | st.builds(V2Identity, octets, st.integers(0, 2**64 - 1)),
     st.booleans(),
 )
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=random_runs(100), deadline=None)
 def test_command_round_trips(command, by, slash):
     command = command._replace(by=by, slash=slash and by is not None)
     decoded = decode_command(encode_command(command))

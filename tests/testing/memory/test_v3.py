@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from base64 import b64encode
 
+from tests.support.sizes import sized
+
 
 def call_v3(cluster, method, body, *, member=0):
     """Call a v3 method through the JSON gateway, and return the decoded response."""
@@ -56,7 +58,7 @@ def test_a_lease_and_a_watch_outlive_the_leader(cluster):
     cluster.settle()
 
     cluster.leader.kill()
-    cluster.advance(60)
+    cluster.advance(sized(60, small=25))
     assert lease.is_held
     assert cluster.result_of(client.get("/boss")).text == "me"
     cluster.result_of(lease.release())

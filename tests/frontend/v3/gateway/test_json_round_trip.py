@@ -10,6 +10,7 @@ from kvd.frontend.v3.calls import BadBodyError
 from kvd.frontend.v3.gateway.json_body import JsonBody
 from kvd.frontend.v3.gateway.message_json import message_json
 from kvd.store.protobuf import messages as pb
+from tests.support.sizes import random_runs
 
 KINDS = sorted(
     {
@@ -81,7 +82,7 @@ def documents(names):
 NAMES = sorted({field.name for kind in KINDS for field in kind.DESCRIPTOR.fields})
 
 
-@settings(max_examples=150)
+@settings(max_examples=random_runs(150))
 @given(st.sampled_from(KINDS), documents(NAMES), st.integers(0, 99))
 def test_any_json_document_is_parsed_or_cleanly_rejected(kind, document, cut):
     text = json.dumps(document).encode()

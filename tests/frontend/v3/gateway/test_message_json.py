@@ -15,6 +15,7 @@ from kvd.frontend.v3.gateway.message_json import (
     response_json_chunks,
 )
 from kvd.store.protobuf import messages as pb
+from tests.support.sizes import random_runs
 
 HEADER = pb.ResponseHeader(cluster_id=2**64 - 1, revision=5)
 
@@ -110,7 +111,7 @@ def test_json_chunks_are_bounded_in_size():
     assert json.loads(b"".join(chunks))["token"] == "\x00" * 100_000
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(random_runs(30)))
 def test_nested_response_renders_the_same_however_it_is_split_into_chunks(seed):
     random = Random(seed)
 

@@ -21,6 +21,7 @@ from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.bolt_reader import PAGE, BoltReader
 from tests.frontend.v3.harness import ServiceHarness
 from tests.frontend.v3.outlet import Outlet
+from tests.support.sizes import random_runs
 
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 names = st.binary(min_size=1, max_size=9)
@@ -46,7 +47,7 @@ def write_bolt_file(buckets):
     return data
 
 
-@settings(max_examples=50)
+@settings(max_examples=random_runs(50))
 @given(st.dictionaries(names, st.dictionaries(names, st.binary(max_size=3000))))
 def test_bbolt_database_round_trips_its_buckets(buckets):
     assert BoltReader(write_bolt_file(buckets)).buckets == buckets

@@ -13,6 +13,7 @@ from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import IncrementalApply, run_to_completion
 from tests.frontend.v3.watch.harness import WatchHarness
 from tests.store.mvcc.conftest import Model
+from tests.support.sizes import random_runs
 
 KEYS = [b"a", b"a1", b"a2", b"b", b"b1", b"c"]
 BUSY_KEYS = [b"x%d" % number for number in range(12)]
@@ -192,7 +193,7 @@ class Scenario:
         assert all(watch.position == self.v3.revision + 1 for watch in self.watches)
 
 
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.parametrize("seed", range(random_runs(24)))
 def test_resumed_watches_match_a_plain_scan_of_the_history(seed, monkeypatch):
     random = Random(seed)
     for module, name, small in [
