@@ -22,6 +22,7 @@ jobs:
           - target: fuzz
           - target: fuzz-planted
           - target: seeds SEEDS=5000 SEED=${{ github.run_number }}0000
+          - target: delays NOT_DELAYED= SEED=${{ github.run_number }}
           - target: lock-contention
           - target: large-queue
           - target: stable-leader
