@@ -6,6 +6,7 @@ import gc
 import os
 import signal
 from collections.abc import Iterator
+from unittest import TestCase
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -44,6 +45,17 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(hangs)
     # Collection creates millions of objects that live until the end of the run.
     gc.set_threshold(100 * YOUNG_MAX)
+
+
+def pytest_pycollect_makeitem(collector: pytest.Module, name: str, obj: object) -> None:
+    """Reject ``TestCase`` classes, which pytest would ignore (see pyproject.toml)."""
+    if (
+        isinstance(obj, type)
+        and issubclass(obj, TestCase)
+        and obj.__module__ == collector.module.__name__
+        and getattr(obj, "__test__", True)
+    ):
+        raise collector.CollectError(f"write the tests of {name} as functions")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -53,6 +53,18 @@ def test_one_process_runs_all_other_files_once_while_the_other_is_busy(tmp_path)
     assert make_unit(tmp_path, sources, workers=2) == (True, "7 passed")
 
 
+def test_process_that_gets_no_file_does_not_fail_make_unit(tmp_path):
+    assert make_unit(tmp_path, [PASSES], workers=2) == (True, "1 passed")
+
+
+def test_unittest_class_fails_instead_of_being_ignored(tmp_path):
+    hook = "from tests.conftest import pytest_pycollect_makeitem"
+    (tmp_path / "conftest.py").write_text(hook)
+    source = "from unittest import TestCase\nclass ItTests(TestCase): pass"
+    outcome = make_unit(tmp_path, [source, PASSES], workers=0)
+    assert outcome == (False, "1 passed, 1 error")
+
+
 @pytest.mark.parametrize(
     ("source", "counts"),
     [

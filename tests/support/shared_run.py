@@ -20,7 +20,7 @@ import pytest
 class _ClaimableModule(pytest.Module):
     """A test file that seems empty, and is not imported, until it is claimed."""
 
-    _is_claimed = False
+    is_claimed = False
 
     def claim(self) -> bool:
         """Claim the file for this process, or return False if another one has it."""
@@ -29,11 +29,11 @@ class _ClaimableModule(pytest.Module):
             claim.touch(exist_ok=False)
         except FileExistsError:
             return False
-        self._is_claimed = True
+        self.is_claimed = True
         return True
 
     def collect(self) -> Iterable[pytest.Item | pytest.Collector]:
-        return super().collect() if self._is_claimed else []
+        return super().collect() if self.is_claimed else []
 
 
 _modules: list[_ClaimableModule] = []
@@ -66,6 +66,13 @@ def pytest_runtestloop(session: pytest.Session) -> bool:
                 terminal.write(f" [{percent:3}%]\n", flush=True)
                 shown = percent
     return True
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Let a process succeed even if the others have claimed all selected tests."""
+    has_shared = not all(module.is_claimed for module in _modules)
+    if has_shared and session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        session.exitstatus = pytest.ExitCode.OK
 
 
 def _run(session: pytest.Session, module: pytest.Module) -> None:

@@ -1,7 +1,8 @@
 """
 Chooses between the full size of an expensive example and a small one.
 
-``make test`` and ``make quick`` set ``TEST_SIZE=small``. All other runs use full sizes.
+``make test``, ``make unit`` and ``make quick`` set ``TEST_SIZE=small``. All other runs
+use full sizes.
 """
 
 import os
