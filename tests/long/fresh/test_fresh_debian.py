@@ -12,9 +12,8 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
 from threading import Event
@@ -101,8 +100,19 @@ def run(*command: object) -> None:
     )
 
 
-@contextmanager
-def clean_debian(release: str, packages: str, root: Path) -> Iterator[Path]:
+def chroot(root: Path, user: str) -> list[str]:
+    """
+    Return the command prefix that runs a command in ``root`` as ``user``.
+
+    Only that command sees the mounts. If one outlived a test, pytest would delete the
+    host's devices along with the temporary directory.
+    """
+    script = 'mount --rbind /proc "$0/proc"; mount --rbind /dev "$0/dev"; exec "$@"'
+    with_mounts = ["unshare", "--mount", "bash", "-ec", script, str(root)]
+    return [*with_mounts, "chroot", f"--userspec={user}", str(root)]
+
+
+def clean_debian(release: str, packages: str, root: Path) -> Path:
     """Create a minimal Debian root, with a clone for root and one for a user."""
     if os.geteuid() != 0 or missing_tools("debootstrap"):
         pytest.skip("needs root and debootstrap")
@@ -115,19 +125,14 @@ def clean_debian(release: str, packages: str, root: Path) -> Iterator[Path]:
     for home in ("root", "home/reader"):
         run("git", "clone", "-q", ROOT, root / home / "kvd")
     run("chroot", root, "chown", "-R", "reader:", "/home/reader")
-    with ExitStack() as mounts:
-        for directory in ("proc", "dev", "dev/pts", "dev/shm"):
-            run("mount", "--bind", f"/{directory}", root / directory)
-            mounts.callback(run, "umount", root / directory)
-        yield root
+    return root
 
 
 @pytest.fixture(scope="module", params=RELEASES)
-def root(request, tmp_path_factory) -> Iterator[Path]:
+def root(request, tmp_path_factory) -> Path:
     """A Debian root with ``PACKAGES``, which the tests of one release share."""
     directory = tmp_path_factory.mktemp(request.param)
-    with clean_debian(request.param, PACKAGES, directory):
-        yield directory
+    return clean_debian(request.param, PACKAGES, directory)
 
 
 # The image is made of Debian 13, which is also the first release with etcd 3.5.
@@ -142,7 +147,7 @@ def newcomer(root, tmp_path, monkeypatch):
     instance: list[FreshInstallReader] = []
 
     def make(user: str, machine: Sequence[str] = ()) -> FreshInstallReader:
-        enter = [*machine] or ["chroot", f"--userspec={user}", str(root)]
+        enter = [*machine] or chroot(root, user)
         home = "/root" if user == "root" else f"/home/{user}"
         logs = tmp_path / f"reader{len(instance)}"
         logs.mkdir()
@@ -169,20 +174,20 @@ def test_make_run_and_make_test_need_only_the_prerequisites(
     release, tmp_path, monkeypatch
 ):
     monkeypatch.setattr(polling, "WAIT_TIMEOUT_SECONDS", INSTALL_SECONDS)
-    with clean_debian(release, PREREQUISITES, tmp_path / release) as root:
-        enter = ["chroot", "--userspec=reader", str(root)]
-        reader = FreshInstallReader(root, enter, "/home/reader", tmp_path)
-        try:
-            reader.start("make run")
-            reader.wait_ready()
-            reader.type([Line(".venv/bin/kvctl put greeting hello", "OK\n")])
-            reader.end("make run")
-            reader.type([Line("make test", "...\nmake test passed...\n")])
-            reader.start("make run")
-            reader.wait_ready()
-            reader.type([Line(".venv/bin/kvctl get greeting", "greeting\nhello\n")])
-        finally:
-            reader.kill()
+    root = clean_debian(release, PREREQUISITES, tmp_path / release)
+    reader = FreshInstallReader(root, chroot(root, "reader"), "/home/reader", tmp_path)
+    try:
+        reader.start("make run")
+        reader.wait_ready()
+        assert str(root) not in Path("/proc/mounts").read_text()
+        reader.type([Line(".venv/bin/kvctl put greeting hello", "OK\n")])
+        reader.end("make run")
+        reader.type([Line("make test", "...\nmake test passed...\n")])
+        reader.start("make run")
+        reader.wait_ready()
+        reader.type([Line(".venv/bin/kvctl get greeting", "greeting\nhello\n")])
+    finally:
+        reader.kill()
 
 
 def test_readme_commands_work_for_a_non_root_user_on_a_fresh_debian_system(newcomer):
