@@ -14,6 +14,7 @@ import pytest
 
 from kvd.cli.kvctl.commands.move.migrator import SMALL_STORE_KEYS
 from tests.integration.conftest import run
+from tests.support import polling
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import (
     HOST,
@@ -109,7 +110,7 @@ def check_revisions(source, target):
 
 @pytest.mark.parametrize("release", ["3.4", "3.5"])
 def test_move_between_etcd_and_kvd_works_under_writes_while_leaders_are_killed(
-    etcdctl_installed, request, tmp_path, release
+    etcdctl_installed, request, tmp_path, monkeypatch, release
 ):
     """
     The switchover of a large store must recheck only recently written keys.
@@ -117,6 +118,8 @@ def test_move_between_etcd_and_kvd_works_under_writes_while_leaders_are_killed(
     ``pytest -s`` prints its duration, and ``tests/cli/kvctl/commands/move`` asserts a
     bound in simulated time. ``make large-move`` runs this test with a large store.
     """
+    patience_seconds = WAIT_TIMEOUT_SECONDS * max(1, KEYS / 10_000)
+    monkeypatch.setattr(polling, "WAIT_TIMEOUT_SECONDS", patience_seconds)
     programs = request.getfixturevalue("newer_etcd") if release == "3.5" else None
     old = etcd_cluster(tmp_path / "old", 3, programs)
     new = cluster(Implementation.KVD, tmp_path / "new", 3)
