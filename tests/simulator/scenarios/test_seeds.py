@@ -48,6 +48,12 @@ def test_the_same_seed_gives_the_same_trace(seed):
     assert reports[0] == reports[1]
 
 
+def test_availability_is_not_checked_while_the_leader_is_being_removed():
+    """In this seed, the last fault is a removal whose proposal is delayed."""
+    report = simulator.simulate(17987796342266)
+    assert not report.problem, describe(report)
+
+
 def test_different_seeds_produce_different_simulations():
     plans = {plan_of(seed) for seed in range(20)}
     assert len(plans) == 20
