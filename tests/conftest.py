@@ -40,6 +40,10 @@ if (os.environ.get("TEST_BUILD") == "compiled") != is_compiled():
 
 remove_user_settings()
 
+# In make unit, a test may import this plugin before the file that enables it has been
+# collected. pytest would then warn that it is too late to rewrite its assertions.
+pytest.register_assert_rewrite("kvd.testing.fixtures")
+
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(hangs)

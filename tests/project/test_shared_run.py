@@ -65,6 +65,13 @@ def test_unittest_class_fails_instead_of_being_ignored(tmp_path):
     assert outcome == (False, "1 passed, 1 error")
 
 
+def test_file_can_enable_kvds_fixtures_after_an_earlier_test_imported_them(tmp_path):
+    (tmp_path / "conftest.py").write_text("import tests.conftest")
+    imports = "def test_it(): import kvd.testing.fixtures"
+    enables = "pytest_plugins = ['kvd.testing.fixtures']\ndef test_it(kvd_member): pass"
+    assert make_unit(tmp_path, [imports, enables], workers=0) == (True, "2 passed")
+
+
 @pytest.mark.parametrize(
     ("source", "counts"),
     [
