@@ -48,9 +48,17 @@ def test_the_same_seed_gives_the_same_trace(seed):
     assert reports[0] == reports[1]
 
 
-def test_availability_is_not_checked_while_the_leader_is_being_removed():
-    """In this seed, the last fault is a removal whose proposal is delayed."""
-    report = simulator.simulate(17987796342266)
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(17987796342266, id="removal of the leader"),
+        pytest.param(17987936391146, id="shutdown of the leader"),
+        pytest.param(17987936390731, id="notice of a low disk"),
+        pytest.param(17987936391040, id="measurement of a small WAL disk"),
+    ],
+)
+def test_final_checks_wait_for_work_in_progress(seed):
+    report = simulator.simulate(seed)
     assert not report.problem, describe(report)
 
 
