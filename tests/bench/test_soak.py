@@ -28,6 +28,12 @@ def test_raft_log_that_grows_between_snapshots_is_not_a_leak():
     assert check_memory(samples, minutes=30) == "100 MiB, +0.0 MiB per hour"
 
 
+def test_uneven_minimums_of_a_steady_heap_are_not_a_leak():
+    measured = [77.7, 78.5, 77.2, 78.6, 78.8, 78.9]  # MiB; each cycle peaked near 89
+    samples = [(now, round(measured[min(now // 295, 5)] * MIB)) for now in SECONDS]
+    assert check_memory(samples, minutes=30).startswith("77 MiB")
+
+
 def test_short_run_reports_a_leak_that_the_raft_log_cannot_explain():
     check_memory([(now, now * MIB // 10) for now in range(300)], minutes=5)
     with pytest.raises(Violation):
