@@ -58,7 +58,7 @@ AFTER_SECONDS = 4.0  # time for clients to reconnect after a fault
 SAMPLE_SECONDS = 5.0
 ITERATION_MAX_SECONDS = 0.1
 GROWTH_MAX = 0.1  # tolerated growth of the live heap per hour, as a fraction
-# The heap's minimum varies by about this much from one cycle to the next.
+# The heap's minimum follows the store's size, which varies by about this much.
 HEAP_NOISE_BYTES = 2 << 20
 # In a shorter run, the Raft log in memory has not reached its steady size.
 STEADY_MINUTES = 30
