@@ -8,6 +8,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.browser.data import delete, put, put_v3, write
+from tests.support.ttls import LONG_TTL
 
 SET_TAB_HIDDEN = """(hidden) => {
     Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
@@ -42,10 +43,10 @@ def test_event_shows_old_and_new_values_and_expands_to_a_diff(visit, member):
     opened = visit(member.url, "#/events?below=/shop")
     page = opened.page
     expect(rows(page)).to_have_count(1)
-    put(member, "/shop/config", '{"workers": 8, "log": "info"}', ttl=500)
+    put(member, "/shop/config", '{"workers": 8, "log": "info"}', ttl=LONG_TTL)
     newest = rows(page).first
     expect(newest).to_contain_text('"workers": 4→"workers": 8')
-    expect(newest).to_contain_text("8 min")
+    expect(newest).to_contain_text("9 hours")
     newest.click()
     expect(page.locator("#events del")).to_have_text('"workers": 4,')
     expect(page.locator("#events ins")).to_have_text('"workers": 8,')

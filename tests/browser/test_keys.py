@@ -12,6 +12,7 @@ from playwright.sync_api import Page, expect
 
 from tests.browser.data import delete, put, put_v3, write
 from tests.support.polling import until
+from tests.support.ttls import LONG_TTL, Countdown
 
 BYTES = bytes(range(256)) * 3
 
@@ -53,7 +54,7 @@ def test_empty_cluster_shows_instructions_for_creating_the_first_key(
 
 def test_clicking_through_the_key_tree_shows_the_selected_keys_value(visit, member):
     put(member, "/service/orders/config", '{"workers":4,"log":"info"}')
-    put(member, "/service/orders/lock", "host-7", ttl=500)
+    put(member, "/service/orders/lock", "host-7", ttl=LONG_TTL)
     page = visit(member.url, "#/keys/").page
     page.get_by_role("treeitem", name="service").click()
     page.get_by_role("treeitem", name="orders").click()
@@ -63,7 +64,7 @@ def test_clicking_through_the_key_tree_shows_the_selected_keys_value(visit, memb
     expect(shown).to_contain_text('"workers": 4')
     expect(shown).to_contain_text("Does not expire")
     page.go_back()
-    expect(shown).to_contain_text("8 min")
+    expect(shown).to_contain_text("9 hours")
 
 
 def test_key_tree_supports_keyboard_navigation(visit, member):
@@ -278,7 +279,8 @@ class TestChanges:
     def test_key_edit_shows_a_review_step_keeps_the_ttl_and_can_be_reverted(
         self, member, open_key
     ):
-        put(member, "/edited", "one\ntwo\n", ttl=500)
+        countdown = Countdown()
+        put(member, "/edited", "one\ntwo\n", ttl=countdown.ttl)
         opened, shown = open_key("/edited")
         opened.may_write = True
         allow_changes(opened.page)
@@ -293,8 +295,9 @@ class TestChanges:
         assert not opened.writes()
         shown.get_by_role("button", name="Save").click()
         expect(shown.locator(".lines")).to_contain_text("three")
-        body = member.fetch("/v2/keys/edited")[2].decode()
-        assert re.search(r'"value":"one\\nthree\\n".*"ttl":(500|4\d\d)\b', body)
+        node = json.loads(member.fetch("/v2/keys/edited")[2])["node"]
+        assert node["value"] == "one\nthree\n"
+        countdown.check(node["ttl"])
         assert "prevIndex" in "".join(opened.writes())
 
         shown.get_by_role("button", name="Restore").click()

@@ -14,6 +14,10 @@ from kvd.client.sync import Client
 from tests.browser.data import put_v3, write
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
+from tests.support.ttls import LONG_TTL
+
+# The page omits the TTL of a lease if the request for it takes two seconds.
+NO_REQUEST_TIMEOUTS = "AbortSignal.timeout = () => new AbortController().signal"
 
 
 @pytest.fixture(scope="module")
@@ -28,9 +32,8 @@ def kvctl(member, line):
 
 def test_leases_screen_shows_a_lock_passing_to_its_waiter(visit, member):
     for lease_id in (0xB1, 0xA2):
-        write(
-            member, "POST", "/v3/lease/grant", json.dumps({"ID": lease_id, "TTL": 900})
-        )
+        grant = {"ID": lease_id, "TTL": LONG_TTL}
+        write(member, "POST", "/v3/lease/grant", json.dumps(grant))
     request = {"name": b64encode(b"/locks/report").decode(), "lease": 0xB1}
     write(member, "POST", "/v3/lock/lock", json.dumps(request))
     kvctl(member, "put /locks/report/a2 <b>host-2</b> --lease a2")
@@ -40,7 +43,7 @@ def test_leases_screen_shows_a_lock_passing_to_its_waiter(visit, member):
     expect(cells).to_have_text(["/locks/report", "b1", "a2 <b>host-2</b>", "1", "2"])
     rows = page.get_by_role("region", name="Leases").get_by_role("row")
     expect(rows).to_have_count(3)
-    expect(rows.last).to_contain_text("15 min")
+    expect(rows.last).to_contain_text("9 hours")
     assert not opened.accessibility()
 
     kvctl(member, "lease revoke b1")
@@ -93,18 +96,19 @@ def test_leases_screen_and_edit_switch_fit_a_phone(visit, member):
 
 @pytest.mark.parametrize("place", [".tree .ttl", ".facts"])
 def test_ttl_of_a_renewed_key_does_not_count_down_to_zero(visit, member, place):
-    with Client(member.url) as client, client.lease(ttl=3600) as lease:
+    with Client(member.url) as client, client.lease(ttl=LONG_TTL) as lease:
         client.put("renewed", "", lease=lease)
         page = visit(member.url).page
         page.clock.install()
+        page.add_init_script(NO_REQUEST_TIMEOUTS)
         page.goto(f"{member.url}/ui/#/v3/renewed")
         page.reload()
-        shown = page.locator(place).filter(has_text=re.compile("min"))
-        expect(shown.last).to_contain_text(re.compile("(5[5-9]|60) min"))
+        shown = page.locator(place).filter(has_text="hours")
+        expect(shown.last).to_contain_text("9 hours")
         # To the page, the lease then looks as if it had been renewed.
         with page.expect_response("**/lease/timetolive"):
-            page.clock.fast_forward("30:00")
-        expect(shown.last).to_contain_text(re.compile("(5[5-9]|60) min"))
+            page.clock.fast_forward("04:00:00")
+        expect(shown.last).to_contain_text("9 hours")
 
 
 def test_signing_in_as_a_v3_user_opens_the_list_of_v3_keys(visit, member):
@@ -138,5 +142,5 @@ def test_restricted_user_sees_only_the_locks_that_it_may_read(visit, member):
     page.get_by_label("Password").fill("secret")
     page.keyboard.press("Enter")
     expect(page.get_by_role("region", name="Locks")).to_contain_text("host-2")
-    expect(page.get_by_role("region", name="Leases")).to_contain_text("15 min")
+    expect(page.get_by_role("region", name="Leases")).to_contain_text("9 hours")
     expect(page.locator("#leases")).not_to_contain_text("private")

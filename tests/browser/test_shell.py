@@ -6,6 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import put, put_v3
+from tests.support.ttls import LONG_TTL
 
 SCREENS = {"k": "keys", "c": "cluster", "l": "leases", "t": "clients", "e": "events"}
 # Maps each link to text that appears once its screen has loaded.
@@ -24,7 +25,7 @@ LINKS = {
 def members(make_members):
     members = make_members(3, **{"ui-title": "orders, production"})
     put(members[0], "/web/title", '{"en": "Orders", "de": null}')
-    put(members[0], "/web/title", '{"en": "Our orders", "de": null}', ttl=500)
+    put(members[0], "/web/title", '{"en": "Our orders", "de": null}', ttl=LONG_TTL)
     put_v3(members[0], {"web/title": "Orders"})
     return members
 

@@ -40,8 +40,8 @@ CONNECTION_ERROR = re.compile(r"(error #\d+: )(?!client: )[^\n]*")
 
 
 def _round_ttl(seconds: int) -> int:
-    """Round a TTL up to a multiple of 20 seconds, so that it is stable for a while."""
-    return -(-seconds // 20) * 20
+    """Round a TTL up to a multiple of 1,000 seconds, which outlast any test."""
+    return -(-seconds // 1000) * 1000
 
 
 class CommandCase(NamedTuple):

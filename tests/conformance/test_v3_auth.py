@@ -13,6 +13,7 @@ from tests.conformance.v3_leases_helpers import (
     PUT,
     RANGE,
 )
+from tests.support.ttls import LONG_TTL
 
 pytestmark = pytest.mark.oracle
 
@@ -95,7 +96,7 @@ NOBODY = [
     (RANGE, {"key": b"/w/1"}),
     (LOCK, {"name": b"/w/l", "lease": 5}),
     (LEADER, {"name": b"/w/l"}),
-    (GRANT, {"ID": 5, "TTL": 60}, LAX),
+    (GRANT, {"ID": 5, "TTL": LONG_TTL}, LAX),
     (REVOKE, {"ID": 5}, LAX),
     (LEFT, {"ID": 5}, LAX),
     (ALL, {}, LAX),
@@ -138,7 +139,7 @@ ANN = [
     (LOCK, {"name": b"/x/l", "lease": 5}),
     (LEADER, {"name": b"/x/l"}),
     (LEADER, {"name": b"/w/l"}),
-    (GRANT, {"ID": 7, "TTL": 600}),
+    (GRANT, {"ID": 7, "TTL": LONG_TTL}),
     (PUT, {"key": b"/w/1", "lease": 7}),
     (ADD_MEMBER, {}, LAX),
     (COMPACT, {"revision": 1}, LAX),
@@ -150,7 +151,7 @@ FOREIGN_LEASE = [
     ("bob", PUT, {"key": b"/w/1", "lease": 7}),
     ("root", PUT, {"key": b"/x", "lease": 7}),
     # Ann owns lease 7, so kvd would still let her use it. etcd has no lease owners.
-    ("root", GRANT, {"ID": 8, "TTL": 600}),
+    ("root", GRANT, {"ID": 8, "TTL": LONG_TTL}),
     ("root", PUT, {"key": b"/y", "lease": 8}),
     ("ann", PUT, {"key": b"/w/2", "lease": 8}),
     ("ann", REVOKE, {"ID": 8}),

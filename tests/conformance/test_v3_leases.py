@@ -126,7 +126,10 @@ def steps():
         st.tuples(
             st.just(GRANT),
             st.fixed_dictionaries(
-                {"ID": st.sampled_from([7, 8, -9]), "TTL": st.sampled_from([600, 700])}
+                {
+                    "ID": st.sampled_from([7, 8, -9]),
+                    "TTL": st.sampled_from([60_000, 70_000]),
+                }
             ),
         ),
         st.tuples(st.just(REVOKE), st.fixed_dictionaries({"ID": lease_ids})),

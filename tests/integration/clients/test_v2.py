@@ -39,6 +39,7 @@ from tests.support.servers import (
     start_all,
 )
 from tests.support.tls_members import CertificateDirectory, secure_port, tls_cluster
+from tests.support.ttls import Countdown
 
 MAKES = [pytest.param(item, id=item.value) for item in Implementation]
 
@@ -97,7 +98,8 @@ async def every_operation(reactor, url):
     await expect_error(
         CompareFailed, client.compare_and_swap("/ops/a", "3", prev_index=1)
     )
-    assert (await client.update("/ops/a", "3", ttl=100)).node.ttl == 100
+    countdown = Countdown()
+    countdown.check((await client.update("/ops/a", "3", ttl=countdown.ttl)).node.ttl)
     refreshed = await client.refresh("/ops/a", 200, prev_value="3")
     assert (refreshed.node.value, refreshed.node.created_index) == (
         "3",
