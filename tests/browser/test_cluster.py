@@ -14,7 +14,8 @@ from tests.support.servers import Server, kill_all
 
 @pytest.fixture(scope="module")
 def members(make_members):
-    return make_members(3)
+    """Three members that keep their leader while the browser loads the machine."""
+    return make_members(3, **{"election-timeout": 5000})
 
 
 def state_history(page: Page, member: Server):

@@ -40,7 +40,11 @@ CONNECTION_ERROR = re.compile(r"(error #\d+: )(?!client: )[^\n]*")
 
 
 def _round_ttl(seconds: int) -> int:
-    """Round a TTL up to a multiple of 1,000 seconds, which outlast any test."""
+    """
+    Round a TTL up to a multiple of 1,000 seconds, which outlast any test.
+
+    A case that prints a TTL should therefore set a large multiple of 1,000.
+    """
     return -(-seconds // 1000) * 1000
 
 

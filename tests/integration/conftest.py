@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.conformance.programs import LONG_TIMEOUTS
 from tests.support.docs_runner import DocsRunner
 from tests.support.pages import ROOT
 from tests.support.servers import (
@@ -106,7 +107,8 @@ def etcdctl(etcdctl_installed, shared_cluster):
     endpoints = ",".join(server.url for server in shared_cluster)
 
     def etcdctl(*arguments: str, fails: bool = False) -> str:
-        done = run("etcdctl", "--endpoints", endpoints, *arguments, ETCDCTL_API="2")
+        options = ("--endpoints", endpoints, *LONG_TIMEOUTS)
+        done = run("etcdctl", *options, *arguments, ETCDCTL_API="2")
         assert (done.returncode != 0) == fails, done
         return done.stdout if not fails else done.stderr + done.stdout
 

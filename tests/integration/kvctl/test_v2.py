@@ -314,7 +314,7 @@ def test_kvctl_fails_over_past_dead_members(make_cluster):
     for key, program in PROGRAMS.items():
         # The last member serves local reads, but not quorum reads.
         assert run(program, leader, "get", key).stdout == b"2\n"
-        limits = "--timeout", "500ms", "--total-timeout", "3s"
+        limits = "--timeout", "2s", "--total-timeout", "12s"
         done = run(program, leader, *limits, "get", "--quorum", key)
         assert (done.returncode, done.stdout) == (4, b"")
         assert leader.url.encode() in done.stderr

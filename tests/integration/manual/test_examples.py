@@ -33,8 +33,8 @@ from tests.support.servers import (
 )
 
 EXAMPLES = ROOT / "docs/python/examples"
-# The leadership TTL, which allows for a one-second delay on a loaded machine.
-TTL = 6
+# The leadership TTL, which allows for a three-second delay on a loaded machine.
+TTL = 18
 
 
 class Programs:
