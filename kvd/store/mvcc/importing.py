@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Generator, Mapping
 from typing import Final
 
-from kvd.base.sorted_map import SortedMap
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.change_log import ChangeMap
 from kvd.store.mvcc.leases import Lease
@@ -76,7 +75,7 @@ def import_keys(
     if has_readers:
         store.live = yield from old.live.copy()
     else:
-        store.live, old.live = old.live, SortedMap()
+        store.live = old.take_live_keys()
     store.live_size = old.live_size
     for kv in kvs:
         key = kv.key

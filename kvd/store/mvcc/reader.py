@@ -6,6 +6,7 @@ from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Final
 
+from kvd.errors import invariant
 from kvd.store.mvcc import checksums, rpc_errors
 from kvd.store.mvcc.backend_items import Item, key_bucket_items
 from kvd.store.mvcc.intervals import Interval
@@ -18,12 +19,15 @@ from kvd.store.mvcc.ranges import (
 from kvd.store.mvcc.results import (
     ApplyResult,
     ReadView,
+    TxnResult,
 )
+from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.mvcc.store import (
     Store,
 )
 from kvd.store.mvcc.transaction import (
+    Branch,
     OperationCounts,
     Transaction,
 )
@@ -35,7 +39,12 @@ from kvd.store.protobuf.messages import (
 
 
 class Reader:
-    """Evaluates ranges, read-only transactions, hashes and exports."""
+    """
+    Evaluates ranges, read-only transactions, hashes and exports.
+
+    A read that takes several steps pins the history that it needs. If a bug frees that
+    history anyway, the next step raises :class:`~kvd.errors.InvariantViolated`.
+    """
 
     def __init__(self, store: Store, counts: OperationCounts) -> None:
         self.store = store
@@ -89,7 +98,12 @@ class Reader:
             revision = request.revision
             view = ReadView(revision if revision > 0 else self.store.revision)
         store = self._store_holding_revision(view.revision)
-        return evaluate_range(store, request, view, store.pin(view.revision))
+        # A transaction's view has no pin between the transaction's last step and now.
+        invariant(
+            store.is_intact(view.revision),
+            "a transaction's history was freed before its ranges were read",
+        )
+        return store.pin(view.revision).protect(evaluate_range(store, request, view))
 
     def _store_holding_revision(self, revision: int) -> Store:
         """
@@ -127,11 +141,10 @@ class Reader:
             store = self.store
             if txn_cost(store, txn) > txn_cost_limit(store):
                 raise RequestRejected(rpc_errors.TOO_MANY_OPS)
-            revision, pin = store.revision, store.pin(store.revision)
+            revision = store.revision
             transaction = Transaction(store, {})  # Only writes use leases.
-            branch = yield from transaction.choose_branch(txn)
-            result = yield from transaction.run(branch)
-            del pin
+            steps = _choose_and_run_branch(transaction, txn)
+            branch, result = yield from store.pin(revision).protect(steps)
             # Start over if a snapshot or key import replaced the store in the meantime.
             if store is self.store:
                 break
@@ -149,8 +162,7 @@ class Reader:
         :raises RequestRejected: see :meth:`check_revision`.
         """
         self.check_revision(revision)
-        pin = self.store.pin_history()
-        return checksums.hash_kv(self.store, revision or self.store.revision, pin)
+        return checksums.hash_kv(self.store, revision or self.store.revision)
 
     def export_key_bucket(self) -> Callable[[], Iterator[list[Item]]]:
         """
@@ -162,13 +174,26 @@ class Reader:
             See :func:`kvd.store.mvcc.backend_items.key_bucket_items`.
         """
         store = self.store
-        compacted = store.compacted_revision
-        return partial(
-            key_bucket_items,
-            store,
-            store.revision,
-            self.store.pin_history(),
-            compacted=compacted,
-            live_at=compacted,
-            with_last_tombstones=True,
-        )
+        pin = store.pin_history()
+        return partial(_export, store, store.revision, store.compacted_revision, pin)
+
+
+def _choose_and_run_branch(
+    transaction: Transaction, txn: TxnRequest
+) -> Generator[None, None, tuple[Branch, TxnResult]]:
+    branch = yield from transaction.choose_branch(txn)
+    result = yield from transaction.run(branch)
+    return branch, result
+
+
+def _export(
+    store: Store, revision: int, compacted: int, pin: RevisionPin
+) -> Iterator[list[Item]]:
+    batches = key_bucket_items(
+        store,
+        revision,
+        compacted=compacted,
+        live_at=compacted,
+        with_last_tombstones=True,
+    )
+    return pin.protect(batches)

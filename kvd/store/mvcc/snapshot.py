@@ -27,6 +27,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from typing import Final
 
 import attrs
@@ -105,11 +106,11 @@ class SnapshotState:
     lease_sum: int = 0
 
 
-def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
+def encode(state: SnapshotState) -> Iterator[bytes]:
     """
     Encode the v3 store's current state lazily, in chunks of at most 60 KiB.
 
-    :param pin: keeps compaction from freeing old key versions before they are encoded.
+    Compaction does not free old key versions before they are encoded.
     """
     store = state.store
     header = [
@@ -132,8 +133,12 @@ def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
         first, users, roles = state.accounts.encode()
         header.append(_encode_item(_ACCOUNTS_KIND, first))
         accounts = [(_USER_KIND, users), (_ROLE_KIND, roles)]
+    pin = store.pin_history()
     return _split_into_chunks(
-        _encode_items(store, store.revision, header, leases, accounts, pin)
+        chain(
+            pin.protect(_encode_base(store, header, leases, accounts)),
+            _encode_change_log(store, store.revision, pin),
+        )
     )
 
 
@@ -206,14 +211,13 @@ def _encode_records(store: Store, records: list[bytes], first: int) -> Iterator[
             yield _encode_item(_RECORD_KIND, sub_revision + record)
 
 
-def _encode_items(
+def _encode_base(
     store: Store,
-    revision: int,
     header: list[bytes],
     leases: dict[int, Lease],
     accounts: list[tuple[int, Iterator[bytes]]],
-    pin: RevisionPin,
-) -> Iterator[list[bytes]]:
+) -> Generator[list[bytes], None, None]:
+    """Encode everything that precedes the change log."""
     yield header
     yield from _batch_items(map(_encode_lease_item, leases, leases.values()))
     for kind, items in accounts:
@@ -222,12 +226,19 @@ def _encode_items(
     if first > 2:
         for batch in iter_record_batches(store, first - 1, EVERYTHING):
             yield from _batch_items(_encode_records(store, batch, first))
+
+
+def _encode_change_log(
+    store: Store, revision: int, pin: RevisionPin
+) -> Iterator[list[bytes]]:
+    """Encode the change log up to ``revision``, moving the pin along with it."""
+    pin.check()
     # Assemble each snapshot chunk in a preallocated list, because growing a list is
     # slow when the heap is large. Unused slots hold empty byte strings. The list is
     # flushed, if full, before each key change is added.
     parts = [b""] * _PARTS_MAX
     count = size = 0
-    for logged in range(first, revision + 1):
+    for logged in range(store.log.first, revision + 1):
         changes = store.log.at(logged)
         if not isinstance(changes, bytes):
             parts[count] = (
@@ -242,8 +253,9 @@ def _encode_items(
             size += _ITEM_BYTES + length
             if count and (count >= 2 * _STEP_ITEMS or size > CHUNK_BYTES):
                 # Let compaction free the history that has been encoded.
-                pin = store.pin(logged - 1)  # noqa: F841
+                pin = store.pin(logged - 1)
                 yield parts
+                pin.check()
                 parts = [b""] * _PARTS_MAX
                 count, size = 0, _ITEM_BYTES + length
             is_short = length < len(_CHANGE_HEADERS)
