@@ -43,7 +43,8 @@ def _parse_form(request: Request) -> Generator[None, None, Request]:
             equals = data.find(b"=", at, end)
             equals = end if equals < 0 else equals
             name = yield from _unescape_incrementally(data, at, equals)
-            value = yield from _unescape_incrementally(data, equals + 1, end)
+            # In native code, a slice of bytes must not start after its end.
+            value = yield from _unescape_incrementally(data, min(equals + 1, end), end)
             if at < end:
                 fields.setdefault(name, value)
             at = end + 1

@@ -237,7 +237,9 @@ class RequestParser:
             self._scanned = max(0, size - 3)
             return None
         line = self._first_line(line_bytes)
-        block = bytes(buffer[at + line_bytes + 1 : found.start()]).removesuffix(b"\r")
+        # Without header fields, the request line's line feed is where the headers end.
+        block_at = min(at + line_bytes + 1, found.start())
+        block = bytes(buffer[block_at : found.start()]).removesuffix(b"\r")
         self._discard_input_up_to(found.end())
         # RFC 9112 2.2 lets a server accept a bare LF in the headers. llhttp does not.
         block = block.replace(b"\r\n", b"\n").replace(b"\n", b"\r\n")

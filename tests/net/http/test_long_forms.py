@@ -55,6 +55,19 @@ def test_incremental_form_parser_matches_the_one_shot_parser(monkeypatch, text, 
     assert problem or request.form == fields
 
 
+@pytest.mark.parametrize("data", [b"a=1&&b=2", b"a&b=2", b"&", b"a=&=&b"])
+def test_incremental_form_parser_accepts_fields_without_a_value(data):
+    clock = Clock()
+    request = Request("PUT", "/v2/keys/a", "", BLOCK)
+    request.body = data
+    scheduler = admission_control(clock, ticking_clock(1)).scheduler
+    read = long_forms.read_long_form(scheduler, request)
+    clock.advance(0)
+    fields: dict[bytes, bytes] = {}
+    assert not parse_form_into(fields, data)
+    assert read.result.form == fields
+
+
 def test_large_form_value_is_stored_unchanged(port, read):
     response, after = read(port.fetch(put() + GET)[0])
     assert response.status == 201

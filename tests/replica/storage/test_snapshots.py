@@ -70,6 +70,14 @@ def test_snapshot_header_with_wrong_member_counts_is_rejected():
         decode_header(bytes(data) + crc)
 
 
+def test_truncated_snapshot_header_with_a_valid_checksum_is_rejected():
+    whole = encode_header(meta_at(1), IDENTITY, own=True)[:-4]
+    for size in range(len(whole)):
+        crc = struct.pack("<I", snapshots.crc32(whole[:size]))
+        with pytest.raises(CorruptDataError):
+            decode_header(whole[:size] + crc)
+
+
 def test_snapshot_file_has_the_documented_byte_layout():
     machine = with_log()
     configuration = Configuration(voters=frozenset({2, 1}), learners=frozenset({3}))
