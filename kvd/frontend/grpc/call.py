@@ -47,7 +47,7 @@ class GrpcCall(V3Call):
 
     def __init__(self, method: GrpcMethod, stream: Http2Stream) -> None:
         # This runs for every request, so it avoids calling cast() and super().
-        caller: Caller = stream.headers.context  # type: ignore[assignment]
+        caller: Caller = stream.headers.context
         V3Call.__init__(self, method.served, caller)
         self._parser: Final = method.parser
         self._stream: Final = stream

@@ -183,4 +183,4 @@ class Authorization:
 def _on_password_queue_full(failure: Failure) -> AnyResponse:
     if isinstance(failure.value, Unavailable):
         return common_responses.json_error(500, f"etcdserver: {failure.value}")
-    return failure  # type: ignore[return-value]  # propagate the failure
+    return failure.raiseException()

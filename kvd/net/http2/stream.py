@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvd.net.admission.memory_ledger import MemoryReservation
 from kvd.net.admission.scheduler import STEP_BYTES
@@ -100,7 +100,7 @@ class RequestHeaders:
         self.size = size
         self.is_read_only = method == b"GET"
         self.is_frequent = False
-        self.context: object = None
+        self.context: Any = None  # Only the receiver knows its type.
 
 
 class Http2Stream:

@@ -1,0 +1,48 @@
+"""
+Requests that only the native build has mishandled.
+
+Most tests of the v2 API use a fake node, which compiled code rejects. These use whole
+members, so they run on both builds.
+"""
+
+from __future__ import annotations
+
+import pytest
+from twisted.internet.defer import CancelledError, fail
+
+from kvd.frontend.v2 import authorization
+from kvd.net.http.long_forms import LONG_BYTES
+from kvd.testing import InMemoryCluster, InMemoryMember
+
+FORM = {"Content-Type": "application/x-www-form-urlencoded"}
+
+
+def test_abandoned_quorum_read_logs_no_failure(logged_failures):
+    with InMemoryCluster() as cluster:
+        leader = cluster.wait_for_leader()
+        leader.isolate()
+        read = cluster.http.get(f"{leader.url}/v2/keys/a?quorum=true")
+        cluster.advance(0.1)
+        outcomes = []
+        read.addBoth(outcomes.append)
+        assert not outcomes
+        read.cancel()
+        cluster.advance(0.1)
+    assert logged_failures == []
+
+
+def test_abandoned_password_check_stays_a_cancellation():
+    outcomes = []
+    check = fail(CancelledError()).addErrback(authorization._on_password_queue_full)
+    check.addErrback(lambda failure: outcomes.append(failure.type))
+    assert outcomes == [CancelledError]
+
+
+@pytest.mark.parametrize("tail", ["&&ttl=900", "&flag&ttl=900", "&ttl=900&flag"])
+def test_large_form_may_have_a_field_without_a_value(tail):
+    value = "v" * LONG_BYTES
+    form = f"value={value}{tail}".encode()
+    with InMemoryMember() as member:
+        sent = member.http.put(f"{member.url}/v2/keys/a", data=form, headers=FORM)
+        node = member.result_of(member.result_of(sent).json())["node"]
+    assert (node["value"], node["ttl"]) == (value, 900)
