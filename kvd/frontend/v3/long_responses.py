@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -53,6 +53,28 @@ class AutoReleasedMemory:
         # Release the memory in a later reactor iteration, because Python's garbage
         # collector may call this while the clients' memory counters are being updated.
         self._clock.callLater(0, self._reservation.release)
+
+
+class MemoryHoldingIterator(Generic[T]):
+    """
+    Iterates over items, and keeps memory reserved until it is exhausted or dropped.
+
+    The memory is an attribute, because native code may free an unused variable at once.
+    """
+
+    def __init__(self, items: Iterable[T], memory: AutoReleasedMemory) -> None:
+        self._items = iter(items)
+        self._memory: AutoReleasedMemory | None = memory
+
+    def __iter__(self) -> Iterator[T]:
+        return self
+
+    def __next__(self) -> T:
+        try:
+            return next(self._items)
+        except StopIteration:
+            self._memory = None
+            raise
 
 
 class LongResponses:
@@ -217,15 +239,4 @@ def attach_memory(result: tuple[Encoded, AutoReleasedMemory]) -> Encoded:
     response, memory = result
     if isinstance(response, bytes):
         return response
-    return response._replace(
-        chunks=_iter_chunks_then_release_memory(response.chunks, memory)
-    )
-
-
-def _iter_chunks_then_release_memory(
-    chunks: Iterable[bytes], _memory: AutoReleasedMemory
-) -> Iterator[bytes]:
-    """
-    Yield a response's chunks, keeping its memory reserved while this generator lives.
-    """
-    yield from chunks
+    return response._replace(chunks=MemoryHoldingIterator(response.chunks, memory))

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from kvd.base.timers import OneShotTimer
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.incremental_stream import IncrementalResponseStream, ResponseSteps
-from kvd.frontend.v3.long_responses import AutoReleasedMemory
+from kvd.frontend.v3.long_responses import AutoReleasedMemory, MemoryHoldingIterator
 from kvd.replica.spool import Spool, SpoolAborted
 from kvd.store.bbolt.bolt_file import PAGE_BYTES, BoltFile
 from kvd.store.mvcc.rpc_errors import Rejection, Status
@@ -92,10 +92,10 @@ class SnapshotStream(IncrementalResponseStream):
         if self._spool is not None:
             self._spool.close()
 
-    def _send_file(self, spool: Spool, _memory: AutoReleasedMemory) -> ResponseSteps:
+    def _send_file(self, spool: Spool, memory: AutoReleasedMemory) -> ResponseSteps:
         """Send the database file in equal-sized messages; the last may be shorter."""
         sent, blob, checksum = 0, b"", hashlib.sha256()
-        for chunk in spool:
+        for chunk in MemoryHoldingIterator(spool, memory):
             if isinstance(chunk, Deferred):
                 yield chunk
                 continue
