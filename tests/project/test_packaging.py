@@ -70,6 +70,25 @@ def test_build_that_was_asked_to_compile_and_would_not_fails(
         built(kind, source, tmp_path)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("pins", "message"),
+    [
+        ("mypy==1.13.0", "only with mypy 1.13.0, .* install -c constraints.txt mypy"),
+        ('mypy==1.13.0 ; python_version == "3.11"', "only with mypy 1.13.0, but"),
+        ("mypy-zope==1.0.17", "needs a constraints.txt that pins mypy"),
+    ],
+)
+def test_native_build_rejects_an_untested_compiler(
+    tmp_path, monkeypatch, pins, message
+):
+    source = copy_project(tmp_path / "source")
+    (source / "constraints.txt").write_text(pins)
+    monkeypatch.setenv("KVD_COMPILE", "1")
+    with pytest.raises(AssertionError, match=message):
+        built("wheel", source, tmp_path / "wheel")
+
+
 @pytest.mark.parametrize(("workflow", "job"), [("test", "test"), ("release", "wheel")])
 def test_workflow_names_the_same_pythons_as_the_classifiers(workflow, job):
     text = (ROOT / ".github" / "workflows" / f"{workflow}.yml").read_text()

@@ -30,7 +30,13 @@ def built(kind: str, source: Path, directory: Path) -> Path:
 def copy_project(source: Path) -> Path:
     """Copy what a build needs into the directory ``source``, and return it."""
     source.mkdir(exist_ok=True)
-    for name in ("setup.py", "pyproject.toml", "README.rst", "LICENSE"):
+    for name in (
+        "setup.py",
+        "pyproject.toml",
+        "constraints.txt",
+        "README.rst",
+        "LICENSE",
+    ):
         shutil.copy(ROOT / name, source)
     for name in ("kvd", "twisted"):
         ignored = shutil.ignore_patterns("__pycache__", "dropin.cache")
