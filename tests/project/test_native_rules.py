@@ -4,26 +4,32 @@ from __future__ import annotations
 
 import ast
 import re
-from collections import Counter
+from collections import Counter, defaultdict
+from importlib import import_module
+from typing import Protocol
 
 from tests.support.pages import ROOT
 from tests.support.sources import source_nodes
 
 
-def compiled_modules():
-    """Map each module that ``setup.py`` lists for compilation to its files."""
-    (compiled,) = (
+def setup_constant(name):
+    (value,) = (
         ast.literal_eval(item.value)
         for item in ast.parse((ROOT / "setup.py").read_text()).body
-        if isinstance(item, ast.Assign) and ast.unparse(item.targets[0]) == "COMPILED"
+        if isinstance(item, ast.Assign) and ast.unparse(item.targets[0]) == name
     )
+    return value
+
+
+def compiled_modules():
+    """Map each module that ``setup.py`` lists for compilation to its files."""
     return {
         f"{package}/{name}": [
             path
             for path in (ROOT / "kvd" / package).glob(f"{name}.py")
             if path.name != "__init__.py"
         ]
-        for package, names in compiled.items()
+        for package, names in setup_constant("COMPILED").items()
         for name in names.split()
     }
 
@@ -92,3 +98,93 @@ def test_compiled_generators_do_not_catch_two_exception_types_in_one_variable():
         for name in exception_variables_with_two_types(function)
     ]
     assert found == []
+
+
+def compiled_files():
+    listed = {path for paths in compiled_modules().values() for path in paths}
+    return listed - {ROOT / name for name in setup_constant("INTERPRETED")}
+
+
+def module_name(path):
+    return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(
+        ".__init__"
+    )
+
+
+def instantiable_subclasses(base):
+    for subclass in base.__subclasses__():
+        if Protocol in subclass.__bases__:
+            yield from instantiable_subclasses(subclass)
+        else:
+            yield subclass
+
+
+def test_no_interpreted_class_inherits_from_a_compiled_one():
+    """Natively, such a class can be defined, but raises when it is instantiated."""
+    for path in (ROOT / "kvd").rglob("*.py"):
+        if path.name != "__main__.py":
+            import_module(module_name(path))
+    compiled = set(map(module_name, compiled_files()))
+    bases = [
+        value
+        for name in compiled
+        for value in vars(import_module(name)).values()
+        if isinstance(value, type) and value.__module__ == name
+    ]
+    assert bases
+    found = [
+        f"{subclass} inherits from {base}"
+        for base in bases
+        # Exceptions can be subclassed natively too.
+        if not issubclass(base, Exception)
+        for subclass in instantiable_subclasses(base)
+        if subclass.__module__.startswith("kvd.")
+        and subclass.__module__ not in compiled
+    ]
+    assert found == []
+
+
+def lines_matching(pattern):
+    return [
+        (f"{path.relative_to(ROOT)}:{number}", line)
+        for path in sorted(compiled_files())
+        for number, line in enumerate(path.read_text().splitlines(), 1)
+        if re.search(pattern, line)
+    ]
+
+
+def test_compiled_modules_do_not_silence_wrong_types():
+    """mypyc enforces the annotation, so the value raises ``TypeError``."""
+    codes = "return-value|arg-type|assignment|ignore-errors"
+    silenced = lines_matching(rf"# *(type: *ignore(?!\[)|(type|mypy):[^#]*({codes}))")
+    # This annotation is true. mypy objects only to the name of a named tuple's field.
+    tuple_field = r"    index: int( = 0)?  # type: ignore\[assignment\]  # hides tuple"
+    assert [place for place, line in silenced if not re.match(tuple_field, line)] == []
+
+
+def locals_that_are_only_deleted(function):
+    uses = defaultdict(set)
+    for node in ast.walk(function):
+        if isinstance(node, ast.Name):
+            uses[node.id].add(type(node.ctx))
+    return [name for name, kinds in uses.items() if kinds == {ast.Store, ast.Del}]
+
+
+def test_compiled_modules_keep_no_object_alive_with_an_unread_variable():
+    """mypyc frees the object at once. ruff finds these, unless a ``del`` follows."""
+    assert lines_matching(r"noqa:.*F841") == []
+    found = [
+        f"{path.name}: {function.name}: {name}"
+        for path in compiled_files()
+        for function in source_nodes(path)
+        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef)
+        for name in locals_that_are_only_deleted(function)
+    ]
+    assert found == []
+
+
+def test_unit_tests_of_every_compiled_package_run_natively():
+    makefile = (ROOT / "Makefile").read_text()
+    tested = re.search(r"^NATIVE_UNIT := (.*)", makefile, re.MULTILINE)[1].split()
+    packages = {name.split("/")[0] for name in setup_constant("COMPILED") if name}
+    assert packages <= set(tested)
