@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 import kvd.base.value_class
 from kvd.base.process.gc_pauses import YOUNG_MAX
 from kvd.base.process.logs import is_compiled
-from tests.support import hangs
+from tests.support import hangs, native
 from tests.support.sizes import random_runs
 from tests.support.variables import remove_user_settings
 
@@ -47,6 +47,8 @@ pytest.register_assert_rewrite("kvd.testing.fixtures")
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(hangs)
+    if is_compiled():
+        config.pluginmanager.register(native)
     # Collection creates millions of objects that live until the end of the run.
     gc.set_threshold(100 * YOUNG_MAX)
 

@@ -12,6 +12,8 @@ from kvd.base import sorted_map
 from kvd.base.sorted_map import BulkSorter, SortedMap
 from kvd.store.state_machine import run_to_completion
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 REMOVALS = [
     *([("remove", first, last)] for first in (0, 4, 9, 30) for last in (2, 5, 9, None)),
     [("remove", 30, None), ("pop", 9), ("pop", 8), ("pop", 7)],

@@ -9,6 +9,8 @@ from twisted.python.failure import Failure
 from kvd.errors import KvdError
 from kvd.frontend.writes import PendingWrite
 
+pytestmark = pytest.mark.source_only("fakes a compiled class")
+
 
 class Recorder:
     """Stands for everything around a write, and records the calls in order."""

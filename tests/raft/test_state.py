@@ -78,6 +78,7 @@ def check_snapshots(state):
 CHECKS = (check_role, check_timers, check_transfer, check_disk, check_snapshots)
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize("seed", range(random_runs(15)))
 @pytest.mark.parametrize("run", [storm, run_random_removals])
 def test_raft_state_invariants_hold_under_random_faults(monkeypatch, run, seed):

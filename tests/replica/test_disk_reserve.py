@@ -1,14 +1,14 @@
 """The table of thresholds that follow from ``disk-reserve-bytes``."""
 
-import inspect
 import re
+from pathlib import Path
 
 import pytest
 
 from kvd.config import Config
 from kvd.replica import disk_reserve
 
-SOURCE = inspect.getsource(disk_reserve)
+SOURCE = Path(disk_reserve.__file__).with_name("disk_reserve.py").read_text()
 
 
 def documented_mib(source):

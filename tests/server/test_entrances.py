@@ -28,6 +28,8 @@ from tests.frontend.v3.gateway.websocket_helpers import HANDSHAKE
 from tests.net.http2.client import Http2Client
 from tests.support.client_port import Client
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 NAMED = "https://console.example"
 BODY = json.dumps({"key": b64encode(b"a").decode()})
 RPCS = {"range": pb.RangeRequest(key=b"a"), "put": pb.PutRequest(key=b"a")}

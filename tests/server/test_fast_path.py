@@ -14,6 +14,8 @@ from tests.embedding.mounted_helpers import MountedMember
 from tests.frontend.grpc.calls import GrpcPort
 from tests.support.audit_lines import AuditLines
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 V2_BYTES_MAX, V3_BYTES_MAX = 100, 200
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 ROUTES = ["kv/put", "watch", "unknown", ""]

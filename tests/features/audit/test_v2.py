@@ -14,6 +14,8 @@ from tests.frontend.v2.accounts import (
 from tests.support.audit_lines import AuditLines
 from tests.support.client_port import NOW_NS, Port
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 
 @pytest.fixture
 def lines(tmp_path):

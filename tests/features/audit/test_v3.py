@@ -17,6 +17,8 @@ from tests.features.audit.v3_helpers import AuditedPort, base64, put
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 from tests.support.client_port import NOW_NS
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 
 @pytest.fixture
 def audited(tmp_path):

@@ -566,6 +566,7 @@ def test_failed_data_dir_rename_rolls_back_the_wal_dir_rename():
     assert "/backup-log" not in machine.disk.directories
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_backup_that_fails_verification_is_discarded(monkeypatch):
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")

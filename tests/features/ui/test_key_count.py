@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+import pytest
 from twisted.internet.task import Clock
 
 from kvd.features.ui.key_count import CACHE_SECONDS, STEP_NAMES, KeyCounter
@@ -30,6 +31,7 @@ def test_keys_of_a_small_store_are_recounted_on_every_call():
     assert keys.count() == 2
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_keys_of_a_large_store_are_counted_incrementally_once_a_minute(monkeypatch):
     monkeypatch.setattr("kvd.net.admission.scheduler._STEPS_AT_ONCE", 1)
     clock, v2 = Clock(), V2()

@@ -17,6 +17,8 @@ from kvd.features.metrics_port import MetricsPort, metrics_settings
 from kvd.raft.messages import Configuration, RaftRole
 from tests.frontend.v2.accounts import enable_auth, request_as
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 LOG = "/config/local/log"
 
 

@@ -7,6 +7,8 @@ from kvd.store.protobuf import messages as pb
 from tests.support.audit_lines import AuditLines
 from tests.support.client_port import Client
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 QUOTA_BYTES = 10_000
 VALUE = b"v" * 1000
 PUT = pb.PutRequest(key=b"a", value=VALUE)

@@ -281,6 +281,7 @@ def test_memory_used_by_sorted_ranges_in_progress_counts_against_the_budget(
     assert peak_bytes < 2 * member.peak_bytes
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_memory_of_a_lost_connections_streams_is_counted_until_they_are_freed(
     start_member,
 ):
@@ -302,6 +303,7 @@ def test_memory_of_a_lost_connections_streams_is_counted_until_they_are_freed(
     assert member.ledger.used_bytes == 0
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize("method", ["Lock", "Campaign", "Observe"])
 def test_waiting_lock_or_election_call_counts_its_copies_of_the_request(
     start_member, method
@@ -347,6 +349,7 @@ def test_candidates_do_not_each_keep_a_copy_of_the_leaders_value(start_member):
     assert heap_bytes() - before < 10 * MIB
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_gateway_calls_in_progress_on_http2_count_against_the_memory_budget(
     start_member,
 ):
@@ -358,6 +361,7 @@ def test_gateway_calls_in_progress_on_http2_count_against_the_memory_budget(
     assert member.ledger.used_bytes > 100 * 8 * KIB
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize("method", ["Range", "UserDelete"])
 def test_waiting_call_counts_all_copies_of_its_large_request(start_member, method):
     member = start_member()
@@ -396,6 +400,7 @@ def test_failed_large_requests_are_freed_without_a_full_garbage_collection(
         gc.set_threshold(*thresholds)
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_other_clients_are_not_shed_while_a_shed_connection_is_still_closing(
     start_member,
 ):

@@ -1,5 +1,7 @@
 """Work and memory stay charged to their client while a request waits."""
 
+import pytest
+
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM
@@ -67,6 +69,7 @@ def sign_in_together(port, count):
     return clients
 
 
+@pytest.mark.source_only("uses a fake node")
 def test_requests_sharing_a_password_check_are_each_charged_to_their_own_client():
     port = Port()
     enable_auth(port)
@@ -86,6 +89,7 @@ def test_requests_sharing_a_password_check_are_each_charged_to_their_own_client(
     assert flows == [True] * 5
 
 
+@pytest.mark.source_only("uses a fake node")
 def test_queued_request_is_rejected_if_its_users_password_changes_meanwhile():
     port = Port()
     enable_auth(port)

@@ -7,6 +7,8 @@ from tests.frontend.admission.member import KIB
 from tests.support.admission import assert_nothing_is_charged
 from tests.support.client_port import Client
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 LOCK_QUEUE = pb.RangeRequest(key=b"a/", range_end=b"a0")
 WAITING_CALLS = {
     "lock/lock": {"name": b"a"},

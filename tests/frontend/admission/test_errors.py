@@ -15,6 +15,8 @@ from tests.frontend.admission.member import EVERYTHING, KIB, MIB, response_of
 from tests.net.http2.client import Http2Client
 from tests.support.client_port import Client
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 LARGE_PUT = pb.PutRequest(key=b"a", value=bytes(100 * KIB))
 READ_ALL = pb.RequestOp(request_range=pb.RangeRequest(**EVERYTHING))
 JSON_ALL = {"key": "AA==", "range_end": "AA=="}

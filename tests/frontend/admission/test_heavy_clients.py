@@ -40,6 +40,7 @@ def test_concurrent_large_puts_are_not_rejected_for_lack_of_memory(
     assert member.admission.events["throttled"]
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize("method", ["Range", "RangeStream"])
 def test_concurrent_huge_list_requests_are_not_rejected_for_lack_of_memory(
     start_member, method

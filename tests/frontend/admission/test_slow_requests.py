@@ -136,6 +136,7 @@ def test_slow_request_log_attributes_the_wait_for_cpu_time_to_queuing(
     assert [phases(event) for event in slow] == [[400, 0, 0]]
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_slow_request_log_attributes_a_slow_state_machine_apply_to_execution(
     start_member, slow, monkeypatch
 ):

@@ -74,6 +74,7 @@ def test_open_range_stream_counts_its_request_against_the_memory_budget(
     assert member.ledger.used_bytes >= used_bytes + MIB
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_watch_request_awaiting_authorization_counts_against_the_memory_budget(
     start_member,
 ):
@@ -95,6 +96,7 @@ def test_watch_request_awaiting_authorization_counts_against_the_memory_budget(
     assert member.ledger.used_bytes < 64 * KIB
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_open_gateway_stream_counts_its_request_against_the_memory_budget(
     start_member,
 ):

@@ -178,6 +178,7 @@ def test_large_headers_stay_charged_but_do_not_delay_other_requests(
     assert call.status == 0
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize("distance", [100, 1200])
 def test_resumed_watch_does_not_wait_for_the_replay_of_another_client(
     start_member, monkeypatch, distance

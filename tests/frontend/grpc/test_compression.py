@@ -13,6 +13,8 @@ from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import PUT, WATCH, framed, grpc_status
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 GZIP = ("grpc-encoding", "gzip")
 
 

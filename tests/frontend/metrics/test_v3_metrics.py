@@ -106,6 +106,7 @@ def test_watcher_whose_client_does_not_read_counts_as_slow(member):
     assert scrape(member)[("etcd_debugging_mvcc_slow_watcher_total",)] == 1
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_slow_raft_entry_increments_the_slow_apply_metric(member, monkeypatch):
     apply = type(member.v3).apply
 

@@ -29,6 +29,8 @@ from tests.frontend.v2.accounts import (
     request_as,
 )
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 USERS = "/v2/auth/users"
 ROLES = "/v2/auth/roles"
 SWITCH = "/v2/auth/enable"

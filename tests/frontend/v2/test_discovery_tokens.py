@@ -11,6 +11,8 @@ from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v2.discovery_tokens import SIZE_MAX
 from tests.frontend.v2.accounts import enable_auth, request_as
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 FORM = "application/x-www-form-urlencoded"
 REGISTRY = "/v2/keys/_etcd/registry/"
 FIRST = f"{REGISTRY}{1:032x}"

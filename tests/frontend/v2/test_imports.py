@@ -10,6 +10,8 @@ from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 from tests.support.audit_lines import AuditLines
 from tests.support.client_port import Port
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 INDEXES = "createdIndex=5&modifiedIndex=7"
 
 

@@ -6,6 +6,8 @@ import json
 
 import pytest
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 NUMBERS = 'invalid value for "{}"'
 
 

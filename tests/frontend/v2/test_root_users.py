@@ -9,6 +9,8 @@ from kvd.store.mvcc.accounts import User
 from tests.frontend.v2.accounts import HASH, basic_auth_header, enable_auth, request_as
 from tests.support.client_port import Port
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 WRITES = [
     ("PUT", "/v2/keys/a?value=1"),

@@ -14,6 +14,8 @@ from kvd.frontend.v2.watches import ChunkedEvent
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.support.admission import ticking_clock
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 
 def watch(query: str = "", path: str = "/a", version: str = "1.1") -> str:
     return f"GET /v2/keys{path}?wait=true&{query} HTTP/{version}\r\nHost: k\r\n\r\n"

@@ -24,6 +24,8 @@ from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
 from tests.support.client_port import NOW_NS
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 ONE = MemberRecord(1, "", ("http://a:1",), ())
 
 

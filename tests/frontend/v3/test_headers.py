@@ -2,8 +2,12 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from kvd.frontend.v3.headers import Headers
 from kvd.store.protobuf import messages as pb
+
+pytestmark = pytest.mark.source_only("uses a fake node")
 
 
 def test_response_header_carries_the_current_revision_and_raft_term():

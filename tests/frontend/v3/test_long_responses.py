@@ -129,6 +129,7 @@ def test_memory_reserved_for_a_canceled_response_is_not_leaked(harness):
     assert (harness.begun, harness.ledger.used_bytes) == (["a1", "a2"], 0)
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize("written", [0, 7])
 def test_error_for_a_response_dropped_for_memory_says_if_the_write_was_applied(
     harness, written

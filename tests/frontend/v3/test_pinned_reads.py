@@ -21,6 +21,8 @@ from kvd.store.mvcc.rpc_errors import Status
 from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 QUOTA_BYTES = 10 << 20
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0", serializable=True)
 # With a revision filter, even a small range is read in steps.

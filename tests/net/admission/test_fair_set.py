@@ -7,6 +7,8 @@ import pytest
 
 from kvd.net.admission.fair_set import FairSet
 
+pytestmark = pytest.mark.source_only("inspects a compiled object")
+
 
 def owners_that_may_shrink(owners: list[tuple], new: tuple) -> set[tuple]:
     users, pairs = Counter(user for user, _ in owners), Counter(owners)

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import Call, CallRequest, split_header_lines
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
+
+pytestmark = pytest.mark.source_only("uses a fake node")
 
 
 class Client:

@@ -12,6 +12,8 @@ from kvd.net.http.exchange import Response
 from kvd.net.http.port import LAST_REQUEST_SECONDS
 from kvd.net.http.request_parser import HEAD_BYTES_MAX
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 HOST = "Host: kvd\r\n"
 

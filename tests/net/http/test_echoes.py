@@ -17,6 +17,8 @@ from tests.support.reactor_timing import (
     longest_iteration_ms,
 )
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 KIB = 1 << 10
 MIB = 1 << 20
 WORST = b"%01%08%3C%F0%9F%98%80"  # expands the most, and forces a wide string

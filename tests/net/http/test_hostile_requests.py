@@ -22,6 +22,8 @@ from tests.support.reactor_timing import (
     longest_iteration_ms,
 )
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 READ = 64 << 10  # the size of one transport read
 MIB = 1 << 20
 HEAD = MIB - 200  # the size of the one large part of the headers

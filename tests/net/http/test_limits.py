@@ -12,6 +12,8 @@ from kvd.errors import Unavailable, UnavailableReason
 from kvd.net.http.base_port import REJECTIONS_MAX
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 HOST = "Host: kvd\r\n"
 GET = f"GET /version HTTP/1.1\r\n{HOST}\r\n"

@@ -11,6 +11,8 @@ from kvd.store.v2.commands import Command, Op, encode_command
 from tests.support.admission import step_clock
 from tests.support.client_port import NOW_NS
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 LONG = "\x01<é\udcff" * 50_000
 KEYS = 3000
 

@@ -73,6 +73,7 @@ def test_one_byte_chunks_stay_within_the_overhead_limit():
     assert body.complete and not body.problem
 
 
+@pytest.mark.source_only("inspects a compiled object")
 def test_chunked_body_is_freed_without_the_garbage_collector():
     body = ChunkedBody()
     body.feed(b"1\r\na\r\nzz", limit=9)

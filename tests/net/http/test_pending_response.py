@@ -1,5 +1,9 @@
 """Responses that an HTTP/1 connection receives through a ``Pending``."""
 
+import pytest
+
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 
 def test_error_rendering_a_write_response_affects_only_its_client(
     port, logged_failures

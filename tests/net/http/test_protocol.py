@@ -7,6 +7,8 @@ import pytest
 from kvd.frontend.admin.versions import SERVER_VERSION
 from kvd.net.http.response_framing import ResponseEncoder
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 CORS = (
     "Access-Control-Allow-Headers: accept, content-type, authorization\r\n"
     "Access-Control-Allow-Methods: POST, GET, OPTIONS, PUT, DELETE\r\n"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -10,6 +11,8 @@ from kvd.net.http2.frames import PREFACE, frame
 from tests.net.http2.reference_checks import FrameLayerChecker, H2Checker
 from tests.net.http2.wire import REQUEST, block
 from tests.support.sizes import random_runs
+
+pytestmark = pytest.mark.source_only("subclasses a compiled class")
 
 WRONG_FIELDS = [
     [("connection", "close")],

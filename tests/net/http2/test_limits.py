@@ -18,6 +18,8 @@ from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
 from tests.net.http2.wire import REQUEST, RawClient, headers
 from tests.support.client_port import Client
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 CALL = [
     (":method", "POST"),
     *REQUEST[1:2],

@@ -29,6 +29,8 @@ from kvd.net.tls.settings import TlsSettings
 from kvd.net.tls.transports import RECORDS_MAX, RecordBoundary, write_now
 from tests.net.tls.helpers import Certificates, TlsSession
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 
 @pytest.fixture(scope="module")
 def certificates():

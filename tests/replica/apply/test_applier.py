@@ -219,6 +219,7 @@ class ForgetsAppliedIndex(Applier):
         return forget
 
 
+@pytest.mark.source_only("subclasses a compiled class")
 def test_no_entry_is_applied_twice_or_skipped_after_a_crash(make_machines):
     apply_is_atomic(make_machines, Applier)
     for mutant in (ApplierWithoutIndexCheck, ForgetsAppliedIndex):
@@ -525,6 +526,7 @@ def test_snapshot_restore_replaces_all_state_machines_atomically(machines):
     assert again.digest() == machines.digest()
 
 
+@pytest.mark.source_only("subclasses a compiled class")
 def test_snapshot_with_unknown_or_missing_sections_is_rejected(machines):
     class Other(V2):
         name = "v3"

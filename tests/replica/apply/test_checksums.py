@@ -148,6 +148,7 @@ def test_checksum_ignores_writes_applied_after_the_corruption_check_was_requeste
     assert run_checksum(checking) == before
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_checksum_of_large_values_is_computed_incrementally(monkeypatch):
     monkeypatch.setattr(checksum, "STEP_BYTES", 1 << 16)
     machines = Machines()
@@ -159,6 +160,7 @@ def test_checksum_of_large_values_is_computed_incrementally(monkeypatch):
     assert steps > 15
 
 
+@pytest.mark.source_only("inspects a compiled object")
 def test_computing_the_checksum_of_a_large_store_does_not_block_the_reactor():
     machines = Machines()
     root = machines.v2._store.root

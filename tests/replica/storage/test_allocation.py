@@ -104,6 +104,7 @@ def test_corrupt_or_zeroed_wal_record_followed_by_a_valid_one_fails_startup():
     check_corruption_is_rejected()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_treating_any_zeros_as_the_wal_end_is_caught(monkeypatch):
     monkeypatch.setattr(segments, "has_only_zeros_from", lambda *_: True)
     with pytest.raises((AssertionError, pytest.fail.Exception)):

@@ -213,6 +213,7 @@ def test_corrupt_record_after_the_snapshot_prevents_startup(index):
     assert (caught.value.path, caught.value.offset) == (path, starts[index])
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_startup_fails_if_the_only_wal_record_that_holds_the_vote_is_corrupt():
     """kvd 1.0 did not restate the hard state after a snapshot."""
     machine = StorageFixture().open()

@@ -20,6 +20,8 @@ from tests.replica.storage.fakes import (
     seeded,
 )
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 
 def run_with_power_failures(seed, steps, cut_at):
     random = seeded(seed)

@@ -109,6 +109,7 @@ def test_failed_fsync_is_fatal_and_never_retried():
     check_fsync_failure()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_retrying_a_failed_fsync_is_caught(monkeypatch):
     once = Wal._write
 
@@ -124,6 +125,7 @@ def test_planted_bug_retrying_a_failed_fsync_is_caught(monkeypatch):
         check_fsync_failure()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_continuing_after_a_storage_failure_is_caught(monkeypatch):
     monkeypatch.setattr(
         Storage, "_run_unless_storage_failed", lambda _, job, args: job(*args)
@@ -594,6 +596,7 @@ def test_low_disk_space_keeps_the_whole_wal_without_a_snapshot():
     assert set(machine.segments()) >= set(before)
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_low_disk_space_frees_the_wal_of_a_snapshot_that_a_crash_left_unrecorded():
     machine = started(reserve_bytes=1000, segment_bytes=1)
     machine.save(None, entries(4, 4))
@@ -659,6 +662,7 @@ def test_exceeded_disk_quota_during_a_snapshot_is_treated_like_a_full_disk(call)
     machine.save(None, entries(4, 4))
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_acknowledging_a_failed_write_is_caught(monkeypatch):
     def careless(self, type_, body):
         with contextlib.suppress(StorageError):
@@ -716,6 +720,7 @@ def unsynced(self, type_, body):
 real_write = Wal._write
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_acknowledging_before_fsync_is_caught(monkeypatch):
     monkeypatch.setattr(Wal, "_write", unsynced)
     with pytest.raises(AssertionError):
@@ -744,6 +749,7 @@ def test_acknowledged_write_on_a_single_member_survives_a_crash():
     check_single_node()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_skipping_fsync_is_caught_by_the_crash_test(monkeypatch):
     monkeypatch.setattr(Wal, "_write", unsynced)
     with pytest.raises((AssertionError, StorageError)):
@@ -776,6 +782,7 @@ def test_hard_state_and_entries_are_saved_atomically():
     check_hard_state_order()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_saving_hard_state_after_entries_is_caught(monkeypatch):
     def two_records(self, save, **_):
         self._write(RecordType.SAVE, encode_record_body(save._replace(hard_state=None)))

@@ -225,6 +225,7 @@ def check_own_crash_points():
     )
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_renaming_a_snapshot_before_fsync_is_caught(monkeypatch):
     real = TemporarySnapshotFile.finish
 
@@ -237,6 +238,7 @@ def test_planted_bug_renaming_a_snapshot_before_fsync_is_caught(monkeypatch):
         check_own_crash_points()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_deleting_the_old_snapshot_too_early_is_caught(monkeypatch):
     async def hasty(self):
         storage, run = self._storage, self._storage.run
@@ -282,6 +284,7 @@ def test_wal_is_trimmed_only_after_the_snapshot_is_durable():
     check_trim()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_trimming_the_wal_without_a_snapshot_is_caught(monkeypatch):
     monkeypatch.setattr(
         Storage,

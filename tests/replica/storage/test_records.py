@@ -151,6 +151,7 @@ def test_reserved_record_header_bytes_must_be_zero():
     assert decode_record_header(head + struct.pack("<I", crc32(head)), 5) is None
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_oversized_record_body_is_rejected(monkeypatch):
     monkeypatch.setattr(records, "BODY_BYTES_MAX", 10)
     with pytest.raises(InvariantViolated):

@@ -243,6 +243,7 @@ def versions(machine):
     return [machine.bytes_of(path)[8] for path in machine.segments()]
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_version_1_segments_that_kvd_1_0_has_sealed_are_recovered(monkeypatch):
     machine = version_1_wal(monkeypatch, segment_bytes=1)
     machine.save(state(commit=6), entries(7, 7))
@@ -251,6 +252,7 @@ def test_version_1_segments_that_kvd_1_0_has_sealed_are_recovered(monkeypatch):
     assert indexes(machine) == list(range(1, 8))
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_wal_that_kvd_1_0_has_never_opened_is_rejected_and_left_unchanged(monkeypatch):
     machine = version_1_wal(monkeypatch)
     before = list(map(machine.bytes_of, machine.segments()))
@@ -261,6 +263,7 @@ def test_wal_that_kvd_1_0_has_never_opened_is_rejected_and_left_unchanged(monkey
     assert list(map(machine.bytes_of, machine.segments())) == before
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_wal_in_format_version_1_left_by_an_interrupted_first_start_is_replaced(
     monkeypatch,
 ):
@@ -581,6 +584,7 @@ def error_with_last_record(type_, body):
     return str(error)
 
 
+@pytest.mark.source_only("passes a value of the wrong type")
 def test_wal_in_an_unknown_or_newer_format_is_rejected():
     assert "unknown WAL record type 7" in error_with_last_record(7, b"")
     assert "unknown flags 0x80" in error_with_last_record(

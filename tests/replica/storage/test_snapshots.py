@@ -135,6 +135,7 @@ def test_any_corrupt_byte_or_truncation_of_a_snapshot_is_detected():
         check()
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize(("keep", "kept"), [(0, 2), (1, 1), (5, 2), (10_000, 2)])
 def test_at_most_two_large_snapshots_are_kept(monkeypatch, keep, kept):
     monkeypatch.setattr("kvd.replica.storage.snapshots.KEPT_BYTES_MAX", 25)
@@ -268,6 +269,7 @@ def test_snapshot_truncated_while_it_is_read_is_detected():
         machine.do(reader.read(100))
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_wal_write_is_delayed_by_at_most_one_chunk_of_a_snapshot_being_written(
     monkeypatch,
 ):
@@ -298,6 +300,7 @@ def test_wal_write_is_delayed_by_at_most_one_chunk_of_a_snapshot_being_written(
     assert steps >= 4
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_verifying_a_large_snapshot_reports_progress(monkeypatch):
     monkeypatch.setattr(snapshots, "READ_BYTES_MAX", 4)
     machine = with_log()

@@ -127,6 +127,7 @@ def test_torn_write_at_every_offset_is_truncated():
     check_torn_tail_at_record_ends()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_accepting_a_torn_record_is_caught(monkeypatch):
     def any_body(self, offset, header):
         return self.window.read_at(offset + RECORD_HEADER_BYTES, header.length)
@@ -164,6 +165,7 @@ def test_corruption_in_the_middle_of_the_wal_fails_startup():
     check_lost_header_before_the_end()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_ignoring_records_after_a_corrupt_one_is_caught(monkeypatch):
     monkeypatch.setattr(segments, "find_record", lambda *_, **__: -1)
     with pytest.raises((AssertionError, pytest.fail.Exception)):
@@ -388,6 +390,7 @@ def test_zeros_and_garbage_after_the_last_wal_record_are_truncated():
     check_zero_and_garbage_tail()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_accepting_a_wal_record_that_extends_past_the_file_is_caught(
     monkeypatch,
 ):
@@ -447,6 +450,7 @@ def test_stale_records_in_reused_disk_space_are_not_replayed():
     check_stale_records()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_accepting_wal_records_left_over_from_another_segment_is_caught(
     monkeypatch,
 ):
@@ -511,6 +515,7 @@ def test_record_crc_detects_a_changed_header_and_reordered_records():
     check_header_is_covered()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_not_chaining_record_crcs_is_caught(monkeypatch):
     def unchained(self, offset):
         head = self.window.read_at(offset, RECORD_HEADER_BYTES)
@@ -521,6 +526,7 @@ def test_planted_bug_not_chaining_record_crcs_is_caught(monkeypatch):
         check_order()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_skipping_the_header_crc_is_caught(monkeypatch):
     def careless(data, salt):
         if len(data) != RECORD_HEADER_BYTES:

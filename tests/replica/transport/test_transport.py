@@ -342,6 +342,7 @@ def test_memory_for_a_peer_that_does_not_read_is_bounded():
     assert two.messages[-1] == heartbeat(7)
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_planted_bug_with_an_unbounded_send_queue_is_caught(monkeypatch):
     def enqueue(self, message):
         self._queue.append(message)

@@ -92,6 +92,7 @@ def test_intersecting_a_key_range_with_granted_ranges_gives_its_permitted_parts(
         assert sum(contains(part, key) for part in parts) == is_in
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_lease_permission_check_cost_is_independent_of_the_key_count(monkeypatch):
     """Every put that attaches a key checks all the keys of the lease."""
     attached = key_set(b"%06d" % number for number in range(50_000))
@@ -189,6 +190,7 @@ def test_roles_are_granted_and_revoked(guarded):
     assert accounts_.users["ann"].roles == ("web",)
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_deleting_a_role_removes_it_from_its_users(guarded, monkeypatch):
     monkeypatch.setattr(accounts, "_STEP_ITEMS", 1)
     delete = pb.AuthRoleDeleteRequest
@@ -245,6 +247,7 @@ def test_duplicate_or_empty_role_name_is_rejected(subject):
     assert subject.submit(role_add=add()) is rpc_errors.ROLE_EMPTY
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_total_size_of_users_and_roles_is_limited(guarded, monkeypatch):
     guarded.add_role("other")
     monkeypatch.setattr(accounts, "BYTES_MAX", guarded.v3.accounts.size + 1)
@@ -368,6 +371,7 @@ def test_requests_are_checked_against_a_users_permissions_and_root_may_do_anythi
     assert guarded.v3.check_permission(guarded.by, request_) is None
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_permissions_for_a_lease_used_by_many_puts_in_a_txn_are_checked_once(
     guarded, monkeypatch
 ):
@@ -390,6 +394,7 @@ def test_permissions_for_a_lease_used_by_many_puts_in_a_txn_are_checked_once(
     assert len(lookups) == 1
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_txn_is_rejected_if_checking_its_lease_permissions_takes_too_much_work(
     guarded, monkeypatch
 ):
@@ -440,6 +445,7 @@ def test_password_change_or_user_recreation_invalidates_credentials(guarded):
     assert guarded.put(b"/w/1") is rpc_errors.AUTH_OLD_REVISION
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_permissions_stay_correct_after_eviction_from_the_permission_cache(
     guarded, monkeypatch
 ):

@@ -5,6 +5,8 @@ import pytest
 from kvd.store.mvcc import change_log
 from kvd.store.mvcc.change_log import ChangeMap
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 
 @pytest.fixture
 def changes(monkeypatch):

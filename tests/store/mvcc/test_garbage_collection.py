@@ -17,6 +17,8 @@ from tests.support.sizes import random_runs
 
 from .conftest import Model, Subject, finished
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 KEYS = [b"a", b"b", b"c", b"d"]
 keys = st.sampled_from(KEYS)
 histories = st.lists(

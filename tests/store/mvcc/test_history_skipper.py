@@ -13,6 +13,8 @@ from kvd.store.mvcc.watchers import WatcherGroup
 from .conftest import Subject
 from .watcher_helpers import RecordingWatcher, deliver_all, put
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 
 @pytest.fixture
 def work(monkeypatch):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -43,6 +44,7 @@ def test_lookups_stay_correct_while_many_intervals_are_removed():
             assert sorted(subject.intervals_containing(key)) == found
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_lookup_skips_subtrees_that_cannot_match(monkeypatch):
     subject = IntervalTree()
     for number in range(5000):

@@ -320,6 +320,7 @@ def test_v3_store_proposes_nothing_on_a_timer_and_ignores_emulated_v2_writes(
     assert subject.v3.revision == 1
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_read_only_transaction_is_validated_and_evaluated_without_raft(
     subject, monkeypatch
 ):
@@ -399,6 +400,7 @@ def test_export_in_etcds_boltdb_format_uses_revisions_as_keys(subject):
     assert [name for name, _ in items] == names
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_the_number_of_alarms_has_a_limit(subject, monkeypatch):
     monkeypatch.setattr("kvd.store.mvcc.alarms.ALARMS_MAX", 1)
     change_alarm(subject, NOSPACE)
@@ -406,6 +408,7 @@ def test_the_number_of_alarms_has_a_limit(subject, monkeypatch):
     assert subject.submit(alarm=alarm) is rpc_errors.TOO_MANY_REQUESTS
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_snapshot_preserves_sub_revisions(subject, monkeypatch):
     """The test also checks that dropping the sub-revisions would be detected."""
 
@@ -453,6 +456,7 @@ def test_reported_database_size_is_never_zero(subject):
     assert subject.v3.database_size == subject.v3.size
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize("compacted", [False, True])
 def test_history_in_random_key_order_is_restored_with_its_sizes(
     subject, monkeypatch, compacted
@@ -478,6 +482,7 @@ def test_history_in_random_key_order_is_restored_with_its_sizes(
     assert (theirs.size, theirs.live_size) == (ours.size, ours.live_size)
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_long_keys_are_not_sorted_in_bulk_during_a_restore(subject, monkeypatch):
     keys, sorted_in_bulk = [b"a", b"b" * 2000, b"c"], []
     for key in keys:

@@ -22,6 +22,7 @@ from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
+from tests.support.native import STEP_SIZES
 from tests.support.sizes import random_runs
 
 from .conftest import Model, Subject, finished
@@ -50,7 +51,7 @@ steps = st.lists(
 )
 
 
-@pytest.fixture(autouse=True, scope="module", params=["small steps", "usual steps"])
+@pytest.fixture(autouse=True, scope="module", params=STEP_SIZES)
 def _steps(request):
     """Run with the default step sizes, and with tiny ones that force many steps."""
     with pytest.MonkeyPatch.context() as patch:

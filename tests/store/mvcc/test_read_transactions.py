@@ -14,6 +14,8 @@ from tests.support.sizes import random_runs
 
 from .conftest import Subject, finished
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 KEYS = [b"%02d" % number for number in range(12)]
 READ = pb.RequestOp(request_range=pb.RangeRequest(**EVERYTHING))

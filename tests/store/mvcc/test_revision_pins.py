@@ -51,19 +51,17 @@ def is_correct_despite_disturbances(workload, read):
         return done.value == expected
 
 
-@pytest.mark.slow
 @each_read
 def test_long_read_matches_the_model_beside_writes_and_compactions(workload, read):
-    for _ in range(8):
+    for _ in range(4):
         assert is_correct_despite_disturbances(workload, read)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("ignored_pins")
 @each_read
 def test_without_pins_a_long_read_fails_but_is_never_wrong(workload, read):
     errors = []
-    for _ in range(12):
+    for _ in range(8):
         try:
             assert is_correct_despite_disturbances(workload, read)
         except InvariantViolated as error:

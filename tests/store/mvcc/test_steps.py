@@ -20,6 +20,8 @@ from tests.support.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
 
 from .conftest import Subject, finished
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 KEYS = 60
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 

@@ -66,6 +66,7 @@ def compared():
     return subject
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize("step_keys", [1, transaction.STEP_KEYS])
 @pytest.mark.parametrize("result", RESULTS)
 @pytest.mark.parametrize("target", FIELDS)
@@ -96,6 +97,7 @@ def test_comparison_over_a_key_range_succeeds_only_if_every_key_passes(
     assert compared.txn([compare]).value.succeeded is expected
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_comparison_over_a_range_stops_at_the_first_key_that_fails(
     subject, monkeypatch
 ):
@@ -219,6 +221,7 @@ def test_compacted_revision_is_unreadable_even_before_garbage_collection():
     assert len({finished(item.v3.compute_checksum()) for item in members}) == 1
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.usefixtures("_small_steps")
 def test_readers_never_see_part_of_a_write_that_is_applied_incrementally(subject):
     for number in range(6):

@@ -184,6 +184,7 @@ def test_large_deletion_is_delivered_to_a_thousand_watchers_in_few_batches(subje
     assert recorders == [1] * 1000 + [keys] * 1000
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_many_watchers_are_notified_once_each_over_several_delivery_batches(
     subject, monkeypatch
 ):
@@ -264,6 +265,7 @@ def test_changes_are_delivered_even_if_every_step_ends_inside_a_revision():
     assert recorder.received == ["+a2", "+b2", "+c2", "+d2", "+e2"]
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize("ends", ["bbbbb", "bcdef"])
 @pytest.mark.parametrize(("count", "size"), [(100, 0), (1, 100_000)])
 def test_each_batch_of_watch_deliveries_is_limited_in_changes_and_bytes(
@@ -302,6 +304,7 @@ def test_delivery_does_not_restart_its_scan_of_queued_watchers_for_each_watcher(
     assert searches == [len(recorders), 1]
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_prefix_watchers_still_match_beyond_the_limit_on_distinct_prefix_lengths(
     subject, monkeypatch
 ):
@@ -320,6 +323,7 @@ def test_prefix_watchers_still_match_beyond_the_limit_on_distinct_prefix_lengths
     assert [len(item.received) for item in recorders] == [2, 2, 1]
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_nearly_synced_watcher_catches_up_before_watchers_that_are_far_behind(
     monkeypatch,
 ):
@@ -408,7 +412,7 @@ def test_callback_exception_cancels_only_the_watchers_being_notified_with_it(
     subject.put(b"a")
     with pytest.raises(WatchersFailed) as raised:
         deliver_all(subject)
-    assert isinstance(raised.value.__cause__, ZeroDivisionError)
+    assert isinstance(raised.value.__context__, ZeroDivisionError)
     assert ended == [watchers.FAILED] * 2, "the others were canceled meanwhile"
     deliver_all(subject)
     later = RecordingWatcher(subject, b"a")

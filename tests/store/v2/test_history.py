@@ -88,6 +88,7 @@ def test_member_with_a_smaller_history_limit_keeps_a_snapshots_newest_events(
     assert values_from(again, 2001) == ["2000"]
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_watcher_closed_by_a_backlog_during_a_restore_can_resume_from_history(
     written, make_subject, monkeypatch
 ):

@@ -47,6 +47,7 @@ class ExpiresOnItsOwn(V2):
         return value
 
 
+@pytest.mark.source_only("subclasses a compiled class")
 def test_keys_expire_only_through_raft_entries_proposed_by_the_leader(make_subject):
     ttl_needs_the_log(make_subject, V2)
     with pytest.raises((AssertionError, ValueError)):
@@ -77,6 +78,7 @@ class ForgetsExpiriesAtRestart(V2):
         self._store.expiries = ExpiryIndex()
 
 
+@pytest.mark.source_only("subclasses a compiled class")
 def test_key_expires_exactly_once_and_on_time_across_a_restart(make_subject):
     ttl_once(make_subject, V2)
     with pytest.raises(AssertionError):
@@ -177,6 +179,7 @@ class CountsReads(V2):
         return super().get(path, recursive=recursive, sorted=sorted)
 
 
+@pytest.mark.source_only("subclasses a compiled class")
 def test_applying_commands_is_deterministic(make_subject):
     same_log_same_state(make_subject, V2)
     for mutant in (ReadsTheClock, CountsReads):
@@ -286,6 +289,7 @@ class FailuresUseAnIndex(V2):
         return value
 
 
+@pytest.mark.source_only("subclasses a compiled class")
 def test_modified_index_is_unique_and_increasing_on_all_members(make_subject):
     indexes_are_unique(make_subject, V2)
     with pytest.raises(AssertionError):
@@ -327,6 +331,7 @@ def compare_is_atomic(make_subject, make) -> None:
     assert subject.get("/k").node.value == "1"
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_compare_and_swap_and_compare_and_delete_are_atomic(make_subject, monkeypatch):
     compare_is_atomic(make_subject, V2)
     original = mutations._compare_failure_cause
@@ -367,6 +372,7 @@ class CountsChildren(V2):
         return super().apply(index=index, time_ns=time_ns, body=body)
 
 
+@pytest.mark.source_only("subclasses a compiled class")
 def test_in_order_keys_stay_unique_after_a_restart(make_subject):
     in_order_names_are_unique(make_subject, V2)
     with pytest.raises((AssertionError, AttributeError)):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -289,6 +290,7 @@ def test_store_matches_the_reference_model(steps):
     assert state_of(subject.restarted().v2) == state_of(subject.v2)
 
 
+@pytest.mark.source_only("patches compiled code")
 @given(st.lists(commands, max_size=60))
 @settings(max_examples=30, deadline=None)
 def test_store_matches_the_reference_model_when_all_directories_use_hash_buckets(steps):
@@ -313,6 +315,7 @@ def test_store_matches_the_reference_model_when_all_directories_use_hash_buckets
         tree.BUCKET_MAX, tree._SHRINK_BELOW, tree.DEPTH_MAX = bounds
 
 
+@pytest.mark.source_only("patches compiled code")
 @given(st.lists(st.one_of(commands, commands, restarts), max_size=60))
 @settings(max_examples=random_runs(150), deadline=None)
 def test_store_matches_the_reference_model_when_all_paths_are_compressed(steps):
@@ -343,6 +346,7 @@ def test_store_matches_the_reference_model_when_all_paths_are_compressed(steps):
         store.CHAIN_MIN, tree.CHAIN_MIN = bounds
 
 
+@pytest.mark.source_only("patches compiled code")
 @given(st.sets(paths), st.sets(paths))
 @settings(max_examples=random_runs(150), deadline=None)
 def test_directory_removal_notifies_only_watchers_of_existing_descendants(

@@ -72,6 +72,7 @@ def test_cloned_directory_shares_hash_buckets_with_the_original_until_written():
     assert len(before.keys() - after.keys()) <= 3  # only what was touched is copied
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_names_with_colliding_hashes_cannot_grow_a_directorys_table_without_limit():
     """A client that crafts CRC collisions cannot make the table grow without limit."""
     d = directory()
@@ -460,6 +461,7 @@ def test_adding_keys_at_the_end_of_a_compressed_path_keeps_it_compressed():
     assert state_of(subject.restarted().v2) == state_of(subject.v2)
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_lookup_in_a_chain_of_single_child_directories_scans_the_chain_only_once(
     monkeypatch,
 ):
@@ -577,6 +579,7 @@ def check_expiries(subject, model):
         assert subject.count_expired(time_ns, limit=2) == min(due, 2)
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_a_removed_directory_is_freed_in_small_steps(monkeypatch):
     import weakref
 

@@ -56,6 +56,7 @@ class RegistersWithoutScanning(V2):
         return WatchResult(store.index, None, store.hub.add(watcher))
 
 
+@pytest.mark.source_only("subclasses a compiled class")
 def test_watch_from_any_index_gets_the_first_event_at_or_after_it(make_subject):
     no_event_is_lost(make_subject, V2)
     with pytest.raises(AssertionError):
@@ -88,6 +89,7 @@ class ForgetsSince(V2):
         )
 
 
+@pytest.mark.source_only("subclasses a compiled class")
 def test_watch_with_a_future_index_waits_on_a_lagging_follower(make_subject):
     check_future_index_waits(make_subject, V2)
     with pytest.raises(AssertionError):
@@ -147,6 +149,7 @@ class ForgetsHistory(V2):
         self._store.history = EventHistory(1000)
 
 
+@pytest.mark.source_only("subclasses a compiled class")
 def test_history_survives_restart_and_snapshot_install(make_subject):
     history_survives(make_subject, V2)
     with pytest.raises((AssertionError, RequestError)):
@@ -225,6 +228,7 @@ class SkipsWhatHistoryLacks(V2):
         super()._install_snapshot(replace_store)
 
 
+@pytest.mark.source_only("subclasses a compiled class")
 def test_watcher_gets_only_applied_events_and_skips_none_across_a_snapshot_install(
     make_subject,
 ):
@@ -277,6 +281,7 @@ def check_slow_watchers_are_dropped(make_subject, make) -> None:
     slow.watched.cancel()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_slow_watcher_is_closed_without_blocking_the_store(make_subject, monkeypatch):
     monkeypatch.setattr(watchers, "PENDING_MAX", 50)
     check_slow_watchers_are_dropped(make_subject, V2)
@@ -364,6 +369,7 @@ class PublishesBackwards(V2):
         return super().publish()
 
 
+@pytest.mark.source_only("subclasses a compiled class")
 def test_watch_order_is_preserved_when_a_client_switches_members(make_subject):
     check_order_across_failover(make_subject, V2)
     for mutant in (PublishesBackwards, ForgetsSince):
@@ -408,6 +414,7 @@ def test_10k_watchers_use_bounded_memory_and_are_released(subject):
     assert len(hub._paths) == 0
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_write_notifies_its_one_watcher_without_visiting_10k_unrelated_ones(
     subject, monkeypatch
 ):

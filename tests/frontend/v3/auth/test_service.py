@@ -27,6 +27,8 @@ from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
 from tests.frontend.v3.outlet import Outlet
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 READ, WRITE, READWRITE = 0, 1, 2
 SELF_CHECKING_METHODS = {
     f"/etcdserverpb.KV/{name}" for name in ("Range", "Put", "DeleteRange", "Txn")

@@ -16,6 +16,8 @@ from kvd.store.protobuf import messages as pb
 from kvd.store.protobuf.messages import METHODS
 from tests.support.service_context import service_context
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 ROOT = b"Basic " + b64encode(b"root:pw")
 PUT = "/etcdserverpb.KV/Put"
 AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"

@@ -15,6 +15,8 @@ from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import GrpcPort
 from tests.frontend.v3.gateway.websocket_helpers import HANDSHAKE, Socket
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 CREATE = '{"create_request":{"key":"YQ=="}}'
 CREATED = pb.WatchResponse(created=True).SerializeToString()
 

@@ -15,6 +15,8 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf.messages import CompactionRequest, PutRequest, Request
 from tests.support.service_context import service_context
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 
 class Member:
     is_leader = True

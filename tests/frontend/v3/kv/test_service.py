@@ -25,6 +25,8 @@ from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 

@@ -26,6 +26,8 @@ from tests.frontend.v3.lease_fakes import FakeMember
 from tests.support.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
 from tests.support.service_context import service_context
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 
 def start_member(member=None, *, leads=True, checkpoints=False, **options):
     member = member or FakeMember()

@@ -29,6 +29,8 @@ from tests.frontend.v3.lease_fakes import FakeMember
 from tests.frontend.v3.outlet import Outlet
 from tests.support.service_context import service_context
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 ANN = V3Identity("ann", 1)
 
 

@@ -7,6 +7,8 @@ import pytest
 from kvd.frontend.v3.watch import responses
 from tests.frontend.v3.watch.harness import WatchHarness
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 KEYS = [b"a%03d" % number for number in range(100)]
 
 

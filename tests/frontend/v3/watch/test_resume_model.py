@@ -15,6 +15,8 @@ from tests.frontend.v3.watch.harness import WatchHarness
 from tests.store.mvcc.conftest import Model
 from tests.support.sizes import random_runs
 
+pytestmark = pytest.mark.source_only("patches compiled code")
+
 KEYS = [b"a", b"a1", b"a2", b"b", b"b1", b"c"]
 BUSY_KEYS = [b"x%d" % number for number in range(12)]
 RANGES = [(key, b"") for key in KEYS] + [(b"a", b"b"), (b"a2", b"b1"), (b"c", b"\0")]

@@ -25,6 +25,8 @@ from kvd.store.state_machine import run_to_completion
 from tests.frontend.v3.outlet import Outlet
 from tests.frontend.v3.watch.harness import WatchHarness
 
+pytestmark = pytest.mark.source_only("uses a fake node")
+
 
 @pytest.fixture
 def harness():

@@ -8,6 +8,8 @@ from kvd.raft.messages import EntryKind, Propose
 from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
 from kvd.replica.node.peers.forwarding_leader import LeaderSide
 
+pytestmark = pytest.mark.source_only("fakes a compiled class")
+
 TERM = 2
 
 

@@ -219,6 +219,7 @@ def test_new_check_request_cancels_the_previous_checksum_computation():
     cluster.run(1.0)
 
 
+@pytest.mark.source_only("passes a value of the wrong type")
 def test_exception_while_computing_the_checksum_stops_the_member(logged_failures):
     cluster = cluster_with_keys(1)
     one = cluster[1]

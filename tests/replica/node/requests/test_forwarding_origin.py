@@ -17,6 +17,8 @@ from tests.replica.node.proposal_helpers import (
     wait_for_result,
 )
 
+pytestmark = pytest.mark.source_only("fakes a compiled class")
+
 
 class Origin:
     """An outbox and its origin side, on a Raft core that accepts every batch."""

@@ -134,6 +134,7 @@ def requests():
     return PeerRpcs(context)
 
 
+@pytest.mark.source_only("fakes a compiled class")
 def test_number_of_pending_rpcs_to_the_leader_is_limited(requests):
     responses = [requests.call_leader("who", b"") for _ in range(PENDING_MAX)]
     errors = []
@@ -154,6 +155,7 @@ def test_number_of_pending_rpcs_to_the_leader_is_limited(requests):
     assert len(errors) == PENDING_MAX + 1
 
 
+@pytest.mark.source_only("fakes a compiled class")
 @pytest.mark.parametrize("end", ["stop", "time-out"])
 def test_errback_of_a_failed_rpc_may_cancel_other_rpcs(requests, end):
     first, second, third = (requests.call_leader("who", b"") for _ in "123")
