@@ -17,6 +17,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
+          - target: newest-deps
           - target: upgrade
           - target: compiled soak
           - target: fuzz

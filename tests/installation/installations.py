@@ -60,13 +60,17 @@ class Installation:
     def install(self, python: str, wheel: Path, constraints: Path) -> None:
         """Install the wheel, and write the certificates and the configuration."""
         self.run(python, "-m", "venv", "venv")
-        command = [self._bin / "pip", "install", "--quiet", "--no-compile"]
-        command += ["-c", constraints, wheel]
-        environment = download_environment() | {"PYTHONPATH": ""}
-        subprocess.run(command, cwd=self.directory, env=environment, check=True)
+        self.add_package(wheel, constraints)
         self.run("kvctl", "certificates", "--client", "anna")
         text = CONFIGURATION.format(url=self.url, peer_url=self._peer_url)
         (self.directory / "conf.yml").write_text(text)
+
+    def add_package(self, package: str | Path, constraints: Path) -> None:
+        """Install a wheel, or a package from the index."""
+        command = [self._bin / "pip", "install", "--quiet", "--no-compile"]
+        command += ["-c", constraints, package]
+        environment = download_environment() | {"PYTHONPATH": ""}
+        subprocess.run(command, cwd=self.directory, env=environment, check=True)
 
     def run(self, *command: str, status: int = 0) -> str:
         """Run a command, and return its output, including any errors and warnings."""

@@ -2,12 +2,14 @@
 Uses an installed wheel with default options, on the oldest and the newest Python.
 
 ``TEST_WHEELS`` names finished wheels to test instead of one built from the checkout.
+``TEST_DEPENDENCIES=newest`` leaves the versions to pip, and uses the running Python.
 """
 
 from __future__ import annotations
 
 import os
 import re
+import sys
 from pathlib import Path
 
 import grpc
@@ -60,12 +62,36 @@ async def main(reactor):
 
 react(main)
 """
+APPLICATION_TESTS = """
+from kvd.client import sync
+
+pytest_plugins = ["kvd.testing.fixtures"]
+
+def test_member(kvd_member):
+    client = kvd_member.client()
+    kvd_member.result_of(client.set("/shape", "round"))
+    assert kvd_member.result_of(client.get("/shape")).node.value == "round"
+
+def test_cluster(kvd_cluster):
+    client = kvd_cluster.v3_client()
+    kvd_cluster.result_of(client.put("color", "green"))
+    kvd_cluster.drop_leader()
+    kvd_cluster.wait_for_leader()
+    assert kvd_cluster.result_of(client.get("color")).text == "green"
+
+def test_server(kvd_server):
+    with sync.Client(kvd_server.url) as client:
+        client.put("color", "blue")
+        assert client.get("color").text == "blue"
+"""
 
 
 def setups():
     """Yield a wheel's path (or "" to build one), a Python and a choice of versions."""
     for wheel in os.environ.get("TEST_WHEELS", "").split() or [""]:
-        if tag := re.search(r"-cp3(\d+)-", Path(wheel).name):
+        if os.environ.get("TEST_DEPENDENCIES") == "newest":
+            yield wheel, f"3.{sys.version_info.minor}", "newest"
+        elif tag := re.search(r"-cp3(\d+)-", Path(wheel).name):
             yield wheel, f"3.{tag[1]}", "pinned"
         else:
             yield wheel, SUPPORTED[0], "lowest"
@@ -88,6 +114,8 @@ def test_installed_wheel_works(installation, tmp_path, wheel, version, dependenc
     constraints = ROOT / "constraints.txt"
     if dependencies == "lowest":
         constraints = resolve_lowest_dependencies(python, tmp_path)
+    elif dependencies == "newest":
+        constraints = Path(os.devnull)
     installation.install(python, wheel, constraints)
 
     installation.start_member()
@@ -99,6 +127,7 @@ def test_installed_wheel_works(installation, tmp_path, wheel, version, dependenc
     check_restart_after_kill(installation)
     assert installation.run("python", "-c", EMBEDDED) == "inside\n"
     check_unsuitable_token_key_is_rejected(installation)
+    check_pytest_fixtures(installation)
 
 
 def check_build(installation, wheel, version):
@@ -161,3 +190,10 @@ def check_unsuitable_token_key_is_rejected(installation):
     option = f"--auth-token=jwt,sign-method=RS256,priv-key={KEY_FILE}"
     output = installation.run("kvd", "--config=conf.yml", option, status=1)
     assert "RS256" in output
+
+
+def check_pytest_fixtures(installation):
+    """This comes last, so that pytest's dependencies cannot hide a missing one."""
+    installation.add_package("pytest", ROOT / "constraints.txt")
+    (installation.directory / "test_application.py").write_text(APPLICATION_TESTS)
+    assert "3 passed" in installation.run("pytest", "-q", "test_application.py")
