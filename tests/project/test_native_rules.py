@@ -135,8 +135,8 @@ def test_no_interpreted_class_inherits_from_a_compiled_one():
     found = [
         f"{subclass} inherits from {base}"
         for base in bases
-        # Exceptions can be subclassed natively too.
-        if not issubclass(base, Exception)
+        # An exception can be subclassed, but a compiled constructor may reject that.
+        if base.__init__ is not Exception.__init__
         for subclass in instantiable_subclasses(base)
         if subclass.__module__.startswith("kvd.")
         and subclass.__module__ not in compiled
