@@ -11,6 +11,7 @@ from kvd.net.client_core import (
     backoff_seconds,
     classify_response,
     error_kind,
+    may_discover,
     parse_endpoint,
 )
 from kvd.store.mvcc import rpc_errors
@@ -86,3 +87,26 @@ def test_write_that_a_stalled_member_rejected_may_be_sent_to_another(reason):
     body = json.dumps({"message": UnavailableReason[reason].value}).encode()
     assert classify_response(503, body) is Verdict.NOT_APPLIED
     assert classify_response(412, body) is Verdict.FINAL  # It only quotes a value.
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        *("127.0.0.1", "127.8.9.10", "127.1", "0.0.0.0:1", "unix:///run/kvd"),
+        *("localhost", "LocalHost.", "kvd.localhost"),
+        *("[::1]", "[0:0:0:0:0:0:0:1]", "[::]", "[::ffff:127.0.0.1]"),
+    ],
+)
+def test_loopback_url_is_discovered_only_through_a_loopback_endpoint(url):
+    loopback, remote, local = map(parse_endpoint, (url, "10.0.0.1", "127.0.0.1:1"))
+    assert not may_discover(loopback, [remote])
+    assert may_discover(loopback, [remote, local])
+    assert may_discover(local, [loopback])
+    assert may_discover(remote, [loopback])
+
+
+@pytest.mark.parametrize(
+    "host", ["127.example", "127.0.0.1.example", "localhost.example", "[fe80::1%25lo]"]
+)
+def test_host_that_only_resembles_loopback_is_discovered(host):
+    assert may_discover(parse_endpoint(host), [parse_endpoint("10.0.0.1")])

@@ -128,3 +128,9 @@ def test_endpoint_may_be_an_ipv4_or_ipv6_address(host):
     assert port == 2379
     pending.addErrback(lambda _: None)
     pending.cancel()
+
+
+def test_remote_client_ignores_advertised_loopback_urls():
+    remote = Endpoints("http://a:1", Limits())
+    remote.replace_discovered_endpoints(["http://127.0.0.1:1", "http://b:1"])
+    assert remote.in_retry_order == ("http://a:1", "http://b:1")

@@ -27,11 +27,13 @@ from kvd.cli.kvctl.errors import (
     V2Disabled,
     plain_message,
 )
+from kvd.health.member import Member
 from kvd.net.client_core import (
     Endpoint,
     Verdict,
     backoff_seconds,
     classify_response,
+    is_remote_loopback,
     may_discover,
     parse_endpoint,
 )
@@ -273,7 +275,8 @@ class Cluster:
         Replace the configured endpoints with the client URLs of all members.
 
         The configured endpoints remain if :func:`may_discover` allows none of them, as
-        behind a proxy that terminates TLS or in an application's site.
+        behind a proxy that terminates TLS or in an application's site. They also
+        remain if they may be the only way to a member that advertises only loopback.
 
         :raises ClusterError: if no member is reachable, or none returns a member list.
         """
@@ -286,8 +289,15 @@ class Cluster:
         except ValueError as error:
             raise InvalidResponse(str(error)) from None
         found = [item for item in found if may_discover(item, self._endpoints)]
-        found = found or [*self._endpoints]
+        if not found or any(map(self._has_only_remote_loopback, members)):
+            found += [item for item in self._endpoints if item not in found]
         if {*found} != {*self._endpoints} or len(found) != len(self._endpoints):
             self._endpoints = tuple(self._shuffle(found))
             self._preferred_index = 0
             self._probed_for.clear()
+
+    def _has_only_remote_loopback(self, member: Member) -> bool:
+        ignored = [
+            is_remote_loopback(url, self.endpoints) for url in member.client_urls
+        ]
+        return bool(ignored) and all(ignored)

@@ -323,3 +323,25 @@ def test_only_idempotent_v2_command_is_repeated_after_a_lost_response(
     context.cluster = cluster(transport, A, B)
     run_command(context)
     assert len(transport.sent) == attempts
+
+
+LOCAL = "http://127.0.0.1:2379"
+
+
+@pytest.mark.parametrize(
+    ("given", "advertised", "taken"),
+    [
+        (A, [[B, LOCAL], [C, LOCAL]], {B, C}),
+        (A, [[LOCAL]], {A}),
+        (A, [[LOCAL], [B]], {A, B}),
+        ("http://localhost:1", [[LOCAL], [B]], {LOCAL, B}),
+    ],
+)
+def test_endpoint_sync_takes_loopback_urls_only_from_a_loopback_endpoint(
+    transport, given, advertised, taken
+):
+    listed = [{"id": "1", "clientURLs": urls} for urls in advertised]
+    transport.responses = {given: {"members": listed}}
+    client = cluster(transport, given)
+    client.sync()
+    assert set(client.endpoints) == taken
