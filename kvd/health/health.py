@@ -82,7 +82,7 @@ def summarize_health(
     :param leaderless_seconds: the time since it lost the leader, or 0 if it has one.
     """
     voters = [seen for seen in observations if not seen.is_learner]
-    missing = sum(not seen.is_reachable for seen in voters)
+    missing = sum(seen.is_missing for seen in voters)
     failure_tolerance = len(voters) - missing - quorum_size(voters)
     if skipped := [seen.member.name for seen in observations if seen.is_skipped]:
         checked = [seen for seen in observations if not seen.is_skipped]
@@ -111,7 +111,7 @@ def summarize_health(
         return _disk_full_summary(full, len(observations), failure_tolerance)
     if summary := _failed_check_summary(observations, failure_tolerance):
         return summary
-    if unreachable := [seen for seen in observations if not seen.is_reachable]:
+    if unreachable := [seen for seen in observations if seen.is_missing]:
         return _unreachable_members_summary(unreachable, failure_tolerance)
     if summary := _catching_up_summary(observations, failure_tolerance):
         return summary
@@ -154,7 +154,7 @@ def _failed_check_summary(
     first = min(
         problems, key=lambda found: (found.about != "leader", found.about == "links")
     )
-    is_outage = not any(seen.is_healthy for seen in observations)
+    is_outage = not any(seen.is_healthy or seen.is_skipped for seen in observations)
     names = [seen.member.display_name for seen in observations]
     return HealthSummary(
         Level.PROBLEM if is_outage else Level.WARNING,

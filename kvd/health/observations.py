@@ -54,7 +54,8 @@ class Observation:
 
     :ivar endpoint: the URL that was queried, or an empty string if none was reachable.
     :ivar problem: why the member was unreachable or its status incomplete.
-    :ivar is_skipped: true if no URL of the member is known, so it may well be healthy.
+    :ivar is_skipped: true if the member cannot be addressed from here, but the cluster
+        has a quorum. The member may well be healthy.
     :ivar at_seconds: the local time of the observation.
     :ivar healthy: the member's health, ignoring NOSPACE, which does not affect quorum.
     :ivar store_is_full: true while the NOSPACE alarm blocks v3 puts.
@@ -84,6 +85,11 @@ class Observation:
     @property
     def is_reachable(self) -> bool:
         return bool(self.endpoint)
+
+    @property
+    def is_missing(self) -> bool:
+        """Whether the member is unreachable, rather than only skipped."""
+        return not (self.is_reachable or self.is_skipped)
 
     @property
     def is_healthy(self) -> bool:

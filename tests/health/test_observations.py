@@ -52,7 +52,7 @@ def observed(changes=None, without=()):
     }
     for target in without:
         del responses[URL, target]
-    who = make_member("m1")
+    who = make_member("m1", member_id="a1")
     found = DiscoveredCluster([who], {who.member_id: URL}, {})
     (seen,) = make_survey(responses).fetch_statuses(found)
     return seen

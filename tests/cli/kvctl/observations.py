@@ -78,6 +78,9 @@ class LookupTransport:
         missing = json_response(b"404 page not found", 404)
         return self.responses.get((url, request.target), missing)
 
+    def close_idle_connections(self, url):
+        pass
+
 
 class SynchronousJobs:
     """A fake job pool that runs jobs synchronously."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import attrs
@@ -18,17 +20,23 @@ from kvd.cli.kvctl.connection.failover import Cluster
 from kvd.cli.kvctl.connection.transport import EndpointResponse
 from kvd.cli.kvctl.errors import AllEndpointsFailed, ClusterError, InvalidResponse
 from kvd.cli.kvctl.jobs import JobPool
+from kvd.health.client_urls import is_shared, urls_to_check
 from kvd.health.member import Member
 from kvd.health.observations import (
     NOTHING,
     Metrics,
     Observation,
+    quorum_size,
     unreachable_observation,
 )
 
 HEALTH_STATUSES: Final = frozenset({200, 503})
 _STORE_IS_FULL: Final = "ALARM NOSPACE"
-_NO_URL: Final = "it advertises no client URL, and is at none of the given endpoints"
+_NO_URL: Final = (
+    "it has no usable client URL of its own, and is at none of the given endpoints"
+)
+_BALANCER_ATTEMPTS_MAX: Final = 7
+"""Enough for a round-robin balancer to reach each member of a large cluster."""
 Out = TypeVar("Out")
 
 
@@ -37,15 +45,26 @@ class DiscoveredCluster:
     """
     A cluster's members, and a working endpoint for each reachable member.
 
+    :ivar members: the members, each with only the client URLs at which it is checked.
     :ivar endpoints: the endpoint of each reachable member, keyed by member ID.
     :ivar errors: the error for each URL that failed.
     :ivar given_endpoints: like ``endpoints``, but only URLs that the user has named.
+    :ivar shared_urls: the queried URLs that several members advertise.
+    :ivar foreign_urls: the URLs at which a member of another cluster responded.
+    :ivar listed: the members with all their advertised URLs.
     """
 
     members: Sequence[Member]
     endpoints: dict[str, str]
     errors: dict[str, str]
     given_endpoints: dict[str, str] = attrs.Factory(dict)
+    shared_urls: frozenset[str] = frozenset()
+    foreign_urls: frozenset[str] = frozenset()
+    listed: Sequence[Member] = ()
+
+
+class OtherResponder(InvalidResponse):
+    """A URL led to another member than the one that was to be queried."""
 
 
 class MemberListUnavailable(ClusterError):
@@ -93,34 +112,83 @@ class MemberStatusCollector:
             raise MemberListUnavailable(errors)
         # Prefer a member list from the v3 API, which says which members are learners.
         # An endpoint that is itself a learner returns only the v2 list.
-        members = min(lists.values(), key=lambda listed: listed[0].learner is None)
+        listed = min(lists.values(), key=lambda members: members[0].learner is None)
+        members = [
+            member._replace(client_urls=urls_to_check(member, listed, given))
+            for member in listed
+        ]
         urls = dict.fromkeys(url for member in members for url in member.client_urls)
         urls |= dict.fromkeys(given)
-        endpoints: dict[str, str] = {}
+        shared = frozenset(url for url in urls if is_shared(url, listed))
         member_ids = self._query_all(self._fetch_member_id, urls, errors)
-        for url, member_id in member_ids.items():
-            endpoints.setdefault(member_id, url)
+        known = {member.member_id for member in members}
+        foreign = frozenset(url for url in member_ids if member_ids[url] not in known)
+        endpoints: dict[str, str] = {}
+        # A shared URL is the last resort, because another member may respond next time.
+        for url in sorted(member_ids, key=lambda url: url in shared):
+            if url not in foreign:
+                endpoints.setdefault(member_ids[url], url)
         named = {member_ids[url]: url for url in given if url in member_ids}
-        return DiscoveredCluster(members, endpoints, errors, named)
+        return DiscoveredCluster(
+            members, endpoints, errors, named, shared, foreign, listed
+        )
 
     def fetch_statuses(self, found: DiscoveredCluster) -> list[Observation]:
-        """Fetch each member's status and metrics, in member list order."""
+        """
+        Fetch each member's status and metrics, in member list order.
+
+        A member that cannot be addressed is skipped if the cluster has a quorum.
+        Otherwise it counts as unreachable, so that the outage is reported.
+        """
 
         def fetch_status(member: Member) -> Observation:
             endpoint = found.endpoints.get(member.member_id)
             if endpoint is not None:
                 return self._fetch_member_status(member, endpoint)
-            if member.has_started and not member.client_urls:
+            if member.has_started and found.shared_urls.issuperset(member.client_urls):
                 return Observation(
                     member=member,
                     at_seconds=self._clock(),
                     problem=_NO_URL,
                     is_skipped=True,
                 )
-            errors = filter(None, map(found.errors.get, member.client_urls))
+            errors = (
+                found.errors.get(url, f"{url} leads to another member")
+                for url in member.client_urls
+            )
             return unreachable_observation(member, errors, at_seconds=self._clock())
 
-        return self._jobs.map(fetch_status, found.members)
+        observations = self._jobs.map(fetch_status, found.members)
+        if _has_hidden_quorum(observations):
+            return [
+                attrs.evolve(seen, is_skipped=True)
+                if seen.is_missing and seen.member.has_started
+                else seen
+                for seen in observations
+            ]
+        has_skipped = any(seen.is_skipped for seen in observations)
+        if has_skipped and not self._has_quorum(found, observations):
+            return [attrs.evolve(seen, is_skipped=False) for seen in observations]
+        return observations
+
+    def _has_quorum(
+        self, found: DiscoveredCluster, observations: Sequence[Observation]
+    ) -> bool:
+        """Return whether any member passes its health check, which takes a quorum."""
+
+        def is_healthy(url: str) -> bool:
+            # With each new connection, a balancer can choose another member.
+            for _ in found.members:
+                self._cluster.transport.close_idle_connections(url)
+                with suppress(ClusterError):
+                    if self._fetch_health(url)["healthy"]:
+                        return True
+            return False
+
+        if any(seen.healthy for seen in observations):
+            return True
+        urls = found.shared_urls.union(self._cluster.endpoints) - found.foreign_urls
+        return any(self._jobs.map(is_healthy, urls))
 
     def _query_all(
         self, query: Callable[[str], Out], urls: Iterable[str], errors: dict[str, str]
@@ -168,12 +236,12 @@ class MemberStatusCollector:
         errors: list[str] = []
         for part in (
             self._fetch_health,
-            self._fetch_raft_status,
-            self._fetch_metrics,
+            partial(self._fetch_raft_status, member),
+            partial(self._fetch_metrics, member),
             self._fetch_version,
         ):
             try:
-                seen.update(part(url))
+                seen.update(_repeat_for_responder(part, url))
             except ClusterError as error:
                 errors.append(str(error))
         # If all four status queries failed, report the member as unreachable.
@@ -203,10 +271,11 @@ class MemberStatusCollector:
         except (ValueError, AttributeError):
             return False, ""
 
-    def _fetch_raft_status(self, url: str) -> dict[str, Any]:
+    def _fetch_raft_status(self, member: Member, url: str) -> dict[str, Any]:
         status = self._get_json(url, "/debug/vars").get("raft.status")
         if not isinstance(status, dict):
             return {}
+        require_responder(member, str(status.get("id", "")))
         lead = str(status.get("lead", "0"))
         commit = _parse_int(status.get("commit"))
         progress = status.get("progress")
@@ -225,9 +294,10 @@ class MemberStatusCollector:
             "lags": lags,
         }
 
-    def _fetch_metrics(self, url: str) -> dict[str, Any]:
+    def _fetch_metrics(self, member: Member, url: str) -> dict[str, Any]:
         text = self._get(url, "/metrics").body.decode("utf-8", "replace")
         metrics = parse_metrics(text)
+        require_responder(member, server_id(metrics))
         own = [dict(labels) for name, labels in metrics if name == "kvd_version"]
         return {"metrics": metrics, "own_version": own[0]["version"] if own else ""}
 
@@ -262,6 +332,26 @@ class MemberStatusCollector:
         return response
 
 
+def _has_hidden_quorum(observations: Sequence[Observation]) -> bool:
+    """
+    Return whether a member is healthy, although too few voters seem to be running.
+
+    The others are then unreachable only from this machine, as behind a firewall.
+    """
+    voters = [seen for seen in observations if not seen.is_learner]
+    running = sum(not seen.is_missing for seen in voters)
+    has_healthy = any(seen.healthy for seen in observations)
+    return has_healthy and running < quorum_size(voters)
+
+
+def _repeat_for_responder(query: Callable[[str], Out], url: str) -> Out:
+    """Repeat a query while a balancer forwards it to other members."""
+    for _ in range(_BALANCER_ATTEMPTS_MAX - 1):
+        with suppress(OtherResponder):
+            return query(url)
+    return query(url)
+
+
 def parse_metrics(text: str) -> Metrics:
     """
     Parse Prometheus text into a dict keyed by (metric name, sorted labels).
@@ -276,6 +366,24 @@ def parse_metrics(text: str) -> Metrics:
         }
     except ValueError:
         return {}
+
+
+def server_id(metrics: Metrics) -> str:
+    """Return the ID of the member that these metrics describe, or "" if unknown."""
+    for name, labels in metrics:
+        if name == "etcd_server_id":
+            return dict(labels).get("server_id", "")
+    return ""
+
+
+def require_responder(member: Member, responder_id: str) -> None:
+    """
+    Check that a response came from the expected member, if it names its sender.
+
+    :raises OtherResponder: if it came from another member.
+    """
+    if responder_id not in {"", member.member_id}:
+        raise OtherResponder(f"member {printable(responder_id)} responded instead")
 
 
 def _parse_int(value: object) -> int | None:

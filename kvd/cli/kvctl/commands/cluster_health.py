@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvd.base.gocompat import strings
 from kvd.cli.kvctl.apis.members import MembershipClient
-from kvd.cli.kvctl.apis.survey import MemberStatusCollector, parse_metrics
+from kvd.cli.kvctl.apis.survey import (
+    MemberStatusCollector,
+    parse_metrics,
+    require_responder,
+    server_id,
+)
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.connection import documents
 from kvd.cli.kvctl.connection.failover import Cluster
@@ -20,6 +25,7 @@ from kvd.cli.kvctl.errors import (
     command_error,
 )
 from kvd.cli.kvctl.jobs import JobPool
+from kvd.health.client_urls import own_urls, urls_to_check
 from kvd.health.findings import Level
 from kvd.health.links import check_links
 from kvd.health.member import Member
@@ -28,6 +34,17 @@ from kvd.net.client_core import is_mounted, parse_endpoint
 
 INTERVAL_SECONDS: Final = 10
 _HEALTH: Final = "/health"
+
+
+class _Target(NamedTuple):
+    """
+    A member with the client URLs at which it is checked.
+
+    :ivar has_own_url: False if other members may respond at those URLs.
+    """
+
+    member: Member
+    has_own_url: bool
 
 
 def check_health(
@@ -40,9 +57,9 @@ def check_health(
     """
     forever = context.is_set("forever")
     try:
-        cluster, listed = _connect_and_list_members(context)
+        cluster, targets = _connect_and_list_members(context)
         while True:
-            is_healthy = _report_health(context, cluster, listed)
+            is_healthy = _report_health(context, cluster, targets)
             if not forever:
                 return 0 if is_healthy else NOT_HEALTHY
             context.print_lines(f"\nnext check after {INTERVAL_SECONDS} second...\n")
@@ -55,17 +72,17 @@ def check_health(
 
 
 def _report_health(
-    context: Context, cluster: Cluster, members: Sequence[Member]
+    context: Context, cluster: Cluster, targets: Sequence[_Target]
 ) -> bool:
     """Print the health of the members and their links; return True if healthy."""
-    observations = [_observe_health(context, cluster, member) for member in members]
+    observations = [_observe_health(context, cluster, target) for target in targets]
     links = list(check_links(observations))
     for found in links:
         context.print_lines(f"{found.level.value}: {strings.printable(found.message)}")
     is_cut = any(found.level is Level.PROBLEM for found in links)
     healthy = sum(seen.is_healthy for seen in observations)
-    context.print_lines(health_summary(healthy, total=len(members), is_cut=is_cut))
-    return healthy == len(members) and not is_cut
+    context.print_lines(health_summary(healthy, total=len(targets), is_cut=is_cut))
+    return healthy == len(targets) and not is_cut
 
 
 def health_summary(healthy: int, *, total: int, is_cut: bool = False) -> str:
@@ -93,28 +110,41 @@ def parse_health(body: bytes) -> bool:
     return health in {"true", True}
 
 
-def _connect_and_list_members(context: Context) -> tuple[Cluster, Sequence[Member]]:
+def _connect_and_list_members(context: Context) -> tuple[Cluster, list[_Target]]:
     """
-    Connect to the cluster and list its members.
+    Connect to the cluster, list its members, and warn of any that is unverifiable.
 
     :raises CommandError: if the member list is unavailable.
     """
     cluster = context.connect(sync=False)
     try:
-        members = MembershipClient(cluster).members()
-        has_path = is_mounted(map(parse_endpoint, cluster.endpoints))
-        if any(it.has_started and (has_path or not it.client_urls) for it in members):
-            members = _with_working_endpoints(cluster, members)
-        return cluster, members
+        listed = MembershipClient(cluster).members()
+        members = _with_urls_to_check(cluster, listed)
     except ClusterError as error:
         context.print_lines("cluster may be unhealthy: failed to list members")
         raise command_error(error, SERVER_ERROR) from None
+    targets = []
+    for member, advertised in zip(members, listed, strict=True):
+        has_own_url = bool(own_urls(member, listed))
+        if advertised.client_urls and not has_own_url:
+            context.warn(
+                f"Warning: member {member.member_id} is unverified, because it "
+                "advertises no client URL that leads only to it from this machine; "
+                "add one to its advertise-client-urls"
+            )
+        targets.append(_Target(member, has_own_url))
+    return cluster, targets
 
 
-def _with_working_endpoints(
-    cluster: Cluster, members: Sequence[Member]
-) -> list[Member]:
-    """Give each member the advertised or given endpoint at which it responds."""
+def _with_urls_to_check(cluster: Cluster, listed: Sequence[Member]) -> list[Member]:
+    """Give each member the advertised or given URLs that best identify it."""
+    members = [
+        member._replace(client_urls=urls_to_check(member, listed, cluster.endpoints))
+        for member in listed
+    ]
+    has_path = is_mounted(map(parse_endpoint, cluster.endpoints))
+    if not any(it.has_started and (has_path or not it.client_urls) for it in members):
+        return members
     found = MemberStatusCollector(cluster, JobPool()).discover_members().endpoints
     return [
         member._replace(client_urls=(found[member.member_id],))
@@ -124,8 +154,9 @@ def _with_working_endpoints(
     ]
 
 
-def _observe_health(context: Context, cluster: Cluster, member: Member) -> Observation:
+def _observe_health(context: Context, cluster: Cluster, target: _Target) -> Observation:
     """Try a member's client URLs in order, and report the first health response."""
+    member = target.member
     who = f"member {member.member_id}"
     if not member.client_urls:
         context.print_lines(f"{who} is unreachable: no available published client urls")
@@ -133,12 +164,14 @@ def _observe_health(context: Context, cluster: Cluster, member: Member) -> Obser
     for url in member.client_urls:
         try:
             healthy = parse_health(cluster.query_endpoint(url, _HEALTH).body)
+            metrics = _fetch_metrics(cluster, url) if healthy else {}
+            if target.has_own_url:
+                require_responder(member, server_id(metrics))
         except ClusterError as error:
             context.print_lines(
                 f"failed to check the health of {who} on {url}: {error}"
             )
             continue
-        metrics = _fetch_metrics(cluster, url) if healthy else {}
         seen = Observation(
             member=member, endpoint=url, healthy=healthy, metrics=metrics
         )

@@ -432,9 +432,14 @@ class BlockingTransport:
     def close(self) -> None:
         """Close the idle connections now, and the others after their responses."""
         self._is_closed = True
-        for connections in tuple(self._idle.values()):
-            while connections:
-                connections.pop().close()
+        for url in tuple(self._idle):
+            self.close_idle_connections(url)
+
+    def close_idle_connections(self, url: str) -> None:
+        """Make the next request to an endpoint open a new connection."""
+        connections = self._idle.get(url, [])
+        while connections:
+            connections.pop().close()
 
     def _get_connection(self, endpoint: Endpoint) -> BlockingConnection:
         # The lookup raises LookupError if the pool has no idle connection to this

@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 import json
+from itertools import cycle
 
 import pytest
 
-from kvd.cli.kvctl.apis.survey import MemberListUnavailable
-from tests.cli.kvctl.observations import json_response, make_survey
+from kvd.cli.kvctl.apis.survey import MemberListUnavailable, MemberStatusCollector
+from kvd.cli.kvctl.connection.failover import Cluster
+from kvd.health.findings import Level
+from kvd.health.health import check_cluster, summarize_health
+from kvd.net.client_core import parse_endpoint
+from tests.cli.kvctl.observations import (
+    LookupTransport,
+    SynchronousJobs,
+    json_response,
+    make_survey,
+)
 
 M1, M2, M3, PROXY = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3, 9))
+LOCAL = "http://127.0.0.1:2379"
 V3_LIST = "/v3/cluster/member/list"
 LIST = {
     "members": [
@@ -107,3 +118,104 @@ def test_querying_all_members_fails_on_an_invalid_or_empty_member_list():
             make_survey(
                 {(M1, "/v2/members"): json_response(body)}, M1
             ).discover_members()
+
+
+def serving(url, member_id, advertised, *, has_leader=True):
+    """Return a member's responses, given the client URLs of a1, a2 and a3."""
+    members = [
+        {"id": f"a{number}", "name": f"m{number}", "clientURLs": urls}
+        for number, urls in enumerate(advertised, 1)
+    ]
+    status = {"id": member_id, "lead": "a2" if has_leader else "0"}
+    metrics = f'etcd_server_id{{server_id="{member_id}"}} 1\n'
+    return member_responses(url, member_id) | {
+        (url, "/v2/members"): json_response({"members": members}),
+        (url, "/health"): json_response({"health": has_leader}),
+        (url, "/debug/vars"): json_response({"raft.status": status}),
+        (url, "/metrics"): json_response(metrics.encode()),
+    }
+
+
+class Balancer(LookupTransport):
+    """Chooses the next member for each connection, or for each request."""
+
+    def __init__(self, backends, per_request):
+        self._backends, self._per_request = cycle(backends), per_request
+        super().__init__(next(self._backends))
+
+    def close_idle_connections(self, url):
+        self.responses = next(self._backends)
+
+    def send(self, *request):
+        if self._per_request:
+            self.responses = next(self._backends)
+        return super().send(*request)
+
+
+def observe_through_balancer(*, per_request=False, **has_leader):
+    backends = [
+        serving(PROXY, member_id, [[PROXY]] * 3, has_leader=has_leader[member_id])
+        for member_id in has_leader
+    ]
+    transport = Balancer(backends, per_request)
+    cluster = Cluster([parse_endpoint(PROXY)], transport, total_seconds=5, shuffle=list)
+    collector = MemberStatusCollector(cluster, SynchronousJobs())
+    return collector.fetch_statuses(collector.discover_members())
+
+
+def problems(seen):
+    return {
+        found.about for found in check_cluster(seen) if found.level is Level.PROBLEM
+    }
+
+
+@pytest.mark.parametrize("per_request", [False, True])
+def test_healthy_members_behind_one_balancer_have_no_problem(per_request):
+    seen = observe_through_balancer(per_request=per_request, a1=True, a2=True, a3=True)
+    assert not problems(seen)
+    assert summarize_health(seen).title.startswith("Could not check")
+    (reached,) = (member for member in seen if not member.is_skipped)
+    assert reached.metric("etcd_server_id", server_id=reached.member.member_id)
+
+
+def test_lost_quorum_is_reported_behind_one_balancer():
+    seen = observe_through_balancer(a1=False)
+    assert "quorum" in problems(seen)
+    assert summarize_health(seen).title.startswith("Quorum lost")
+
+
+def test_one_partitioned_member_behind_a_balancer_is_not_a_lost_quorum():
+    seen = observe_through_balancer(a1=False, a2=True, a3=True)
+    assert problems(seen) == {"members"}
+    assert summarize_health(seen).level is Level.WARNING
+
+
+def test_one_dead_and_one_unverified_member_are_not_a_lost_quorum():
+    seen = observe(serving(PROXY, "a1", [[PROXY], [PROXY], [M3]]), PROXY)
+    assert not problems(seen)
+    assert summarize_health(seen).title == "m3 is unreachable."
+
+
+def test_unrelated_store_does_not_hide_a_lost_quorum():
+    tunnel, advertised = "http://127.0.0.1:1", [[LOCAL]] * 3
+    responses = serving(tunnel, "a1", advertised, has_leader=False)
+    seen = observe(responses | member_responses(LOCAL, "ff"), tunnel)
+    assert "quorum" in problems(seen)
+
+
+@pytest.mark.parametrize("advertised", [[[PROXY, M1], [PROXY, M2]], [[PROXY]] * 2])
+def test_member_is_queried_at_a_shared_url_only_as_a_last_resort(advertised):
+    responses = serving(PROXY, "a1", advertised) | serving(M1, "a1", advertised)
+    assert observe(responses, PROXY, M1)[0].endpoint == M1
+
+
+def test_remote_member_is_not_confused_with_a_local_store_of_the_same_id():
+    responses = serving(M1, "a1", [[LOCAL]]) | serving(LOCAL, "a1", [[LOCAL]])
+    assert observe(responses, M1)[0].endpoint == M1
+
+
+@pytest.mark.parametrize("has_leader", [True, False])
+def test_unreachable_majority_is_a_lost_quorum_unless_a_member_is_healthy(has_leader):
+    advertised = [[PROXY, url] for url in (M1, M2, M3)]
+    seen = observe(serving(PROXY, "a1", advertised, has_leader=has_leader), PROXY)
+    assert ("quorum" in problems(seen)) is not has_leader

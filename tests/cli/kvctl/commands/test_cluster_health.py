@@ -188,3 +188,45 @@ def test_cut_link_is_a_problem_if_the_quorum_depends_on_one_member(
         responses += [HEALTHY, metrics.encode()]
     result = run("cluster-health", {"members": members}, *responses)
     assert (result.status, result.out.splitlines()[-2]) == (status, line)
+
+
+def advertising(**urls):
+    return {"members": [{"id": id_, "clientURLs": urls[id_]} for id_ in urls]}
+
+
+def metrics_of(member_id):
+    return f'etcd_server_id{{server_id="{member_id}"}} 1\n'.encode()
+
+
+@pytest.mark.parametrize(
+    ("of_a", "of_b"),
+    [
+        ("http://lb:80", "http://lb:80"),
+        ("http://lb:80", "http://LB./"),
+        ("http://127.0.0.1:1", "http://127.0.0.1:2"),
+    ],
+)
+def test_dead_member_is_not_checked_at_a_shared_or_remote_loopback_url(of_a, of_b):
+    listed = advertising(a=[of_a, "http://a:1"], b=[of_b, "http://b:1"])
+    result = run("cluster-health", listed, HEALTHY, metrics_of("a"), REFUSED)
+    assert (result.status, result.err) == (5, "")
+    assert "member b is unreachable: [http://b:1] are all unreachable" in result.out
+
+
+def test_member_is_not_healthy_because_another_responds_at_its_url():
+    result = run("cluster-health", TWO, *[HEALTHY, metrics_of("a")] * 2)
+    assert result.status == 5
+    assert "member b on http://b:1: member a responded instead" in result.out
+
+
+def test_members_behind_one_balancer_are_healthy_but_unverified():
+    listed = advertising(a=["http://lb:1"], b=["http://lb:1"])
+    result = run("cluster-health", listed, *[HEALTHY, metrics_of("a")] * 2)
+    assert result.status == 0
+    assert result.out == (
+        "member a is healthy: got healthy result from http://lb:1\n"
+        "member b is healthy: got healthy result from http://lb:1\n"
+        "cluster is healthy\n"
+    )
+    assert "member a is unverified" in result.err
+    assert "member b is unverified" in result.err

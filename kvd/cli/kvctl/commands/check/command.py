@@ -25,6 +25,7 @@ from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.health import clocks, disk, health, host_names
 from kvd.health.findings import Finding, Level, problem
+from kvd.net.client_core import is_remote_loopback
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
@@ -81,10 +82,15 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
     yield Finding(summary.level, "health", summary.title)
     yield from health.check_cluster(seen)
     yield from clocks.check_clocks(_sample_member_clocks(found, cluster, jobs))
-    hosts = host_names.advertised_hosts(found.members)
+    hosts = host_names.advertised_hosts(found.listed)
     resolved = {host: jobs.submit(_resolve_host, host) for host in hosts}
-    yield from host_names.check_host_names(found.members, lambda host: resolved[host]())
-    advertised = [url for member in found.members for url in member.client_urls]
+    yield from host_names.check_host_names(found.listed, lambda host: resolved[host]())
+    advertised = [
+        url
+        for member in found.listed
+        for url in member.client_urls
+        if not is_remote_loopback(url, cluster.endpoints)
+    ]
     yield from _check_server_certificates(
         [*cluster.endpoints, *advertised], files, jobs
     )

@@ -1,0 +1,53 @@
+"""Decides which of the advertised client URLs can identify a member."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from kvd.health.member import Member
+from kvd.net.client_core import is_remote_loopback, parse_endpoint
+
+# Other loopback addresses, such as 127.0.0.2, can each have a member of their own.
+_LOCALHOST_ALIASES: Final = frozenset({"127.0.0.1", "::1", "0.0.0.0", "::"})  # noqa: S104 -- only compared
+
+
+def is_shared(url: str, members: Iterable[Member]) -> bool:
+    """
+    Return whether several members advertise a URL, so that any of them may respond.
+
+    Examples are the URL of a load balancer, and ``127.0.0.1`` on separate machines.
+    """
+    address = _address(url)
+    return sum(address in map(_address, member.client_urls) for member in members) > 1
+
+
+def own_urls(member: Member, members: Collection[Member]) -> tuple[str, ...]:
+    """Return the client URLs that a member shares with no other."""
+    return tuple(url for url in member.client_urls if not is_shared(url, members))
+
+
+def urls_to_check(
+    member: Member, members: Collection[Member], configured: Collection[str]
+) -> tuple[str, ...]:
+    """
+    Return a member's own URLs that a client may use, or else the shared ones.
+
+    :param configured: the client's endpoints, which decide whether loopback URLs count.
+    """
+    usable = tuple(
+        url for url in member.client_urls if not is_remote_loopback(url, configured)
+    )
+    return own_urls(member._replace(client_urls=usable), members) or usable
+
+
+def _address(url: str) -> str:
+    """Return a text that is the same for different spellings of a URL."""
+    try:
+        endpoint = parse_endpoint(url)
+    except ValueError:
+        return url
+    host = endpoint.server_name.lower()
+    if host in _LOCALHOST_ALIASES:
+        host = "localhost"
+    return endpoint.socket_path or f"{host}:{endpoint.port}{endpoint.prefix}"

@@ -1,0 +1,71 @@
+"""kvctl's health checks for members that all advertise only one balancer's URL."""
+
+from __future__ import annotations
+
+import subprocess
+
+import pytest
+
+from tests.cli.kvctl.conftest import run_kvctl
+from tests.conformance.programs import LONG_TIMEOUTS
+from tests.integration.conftest import require
+from tests.support.polling import until
+from tests.support.servers import (
+    HOST,
+    Implementation,
+    cluster,
+    free_ports,
+    kill_all,
+    missing_tools,
+    start_all,
+)
+
+HAPROXY = """\
+listen members
+    mode http
+    balance roundrobin
+    option redispatch 1
+    timeout connect 1m
+    timeout client 1m
+    timeout server 1m
+"""
+
+
+@pytest.fixture(params=[Implementation.KVD, Implementation.ETCD], ids=["kvd", "etcd"])
+def balanced(request, tmp_path):
+    """The URL of a balancer, and its three members."""
+    require(not missing_tools("haproxy", "etcd"), "haproxy and etcd")
+    address = f"{HOST}:{free_ports(1)[0]}"
+    url = f"http://{address}"
+    members = cluster(request.param, tmp_path, 3, **{"advertise-client-urls": url})
+    lines = [f"server s{member.port} {HOST}:{member.port} check" for member in members]
+    file = tmp_path / "haproxy.cfg"
+    file.write_text("\n".join([HAPROXY, f"bind {address}", *lines, ""]))
+    try:
+        start_all(members)
+        with subprocess.Popen(["haproxy", "-q", "-f", file]) as haproxy:
+            yield url, members
+            haproxy.kill()
+    finally:
+        kill_all(members)
+
+
+def test_only_a_real_loss_of_quorum_is_reported_behind_one_balancer(balanced):
+    url, members = balanced
+
+    def kvctl(*words):
+        return run_kvctl("--endpoints", url, *LONG_TIMEOUTS, *words)
+
+    def wait_for_output(command, text):
+        until(lambda: text in kvctl(command).out, lambda: kvctl(command))
+
+    wait_for_output("cluster-health", "cluster is healthy")
+    assert kvctl("cluster-health").err.count("is unverified") == 3
+    assert kvctl("--api", "2", "set", "/a", "1").status == 0
+    report = kvctl("check").out
+    assert "2 not checked" in report
+    assert "Quorum lost" not in report
+    assert "force-new-cluster" not in report
+
+    kill_all(members[1:])
+    wait_for_output("check", "Quorum lost")
