@@ -183,3 +183,22 @@ def test_start_after_stop_does_nothing():
     harness.start()
     assert harness.first == [None]
     assert harness.requests == []
+
+
+WITH_LOOPBACK = MemberUrls(
+    (*PEERS, "http://localhost:2380"), ("http://127.0.0.1:2379", "http://c1:2379")
+)
+
+
+def test_proxy_ignores_the_loopback_urls_of_a_remote_cluster():
+    harness = RefreshHarness().start()
+    harness.respond(WITH_LOOPBACK)
+    assert harness.endpoints.available() == ("http://c1:2379",)
+    assert harness.kept == [PEERS]
+
+
+def test_proxy_uses_the_loopback_urls_of_a_local_cluster():
+    harness = RefreshHarness()
+    harness.refreshing.start(("http://localhost:2380",), saved=())
+    harness.respond(WITH_LOOPBACK)
+    assert harness.endpoints.available() == WITH_LOOPBACK.client_urls
