@@ -15,6 +15,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.errors import ErrorCode, RequestError, invariant
+from kvd.net.client_core import is_loopback_url
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import (
     AnyResponse,
@@ -47,7 +48,8 @@ class DiscoveryTokens:
     credentials, so the usual permissions apply.
 
     :param keys: the ``/v2/keys`` handler.
-    :param client_urls: this member's client URLs. The token's URL uses the first.
+    :param client_urls: this member's client URLs. The token's URL uses the first that
+        is not loopback, if there is one, because other machines need to reach it.
     """
 
     _keys: Handler
@@ -73,7 +75,8 @@ class DiscoveryTokens:
         )
         write.client = request.client
         written = as_value_or_deferred(self._keys(write))
-        url = f"{self._client_urls[0]}{_REGISTRY_PATH}/{token}"
+        client_url = min(self._client_urls, key=is_loopback_url)
+        url = f"{client_url}{_REGISTRY_PATH}/{token}"
         if isinstance(written, Deferred):
             return written.addCallback(_token_response, url)
         return _token_response(written, url)

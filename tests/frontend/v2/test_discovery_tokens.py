@@ -10,6 +10,7 @@ from kvd.bootstrap.discovery.registry import SIZE_MAX as ACCEPTED_MAX
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v2.discovery_tokens import SIZE_MAX
 from tests.frontend.v2.accounts import enable_auth, request_as
+from tests.support.client_port import Port
 
 pytestmark = pytest.mark.source_only("uses a fake node")
 
@@ -115,3 +116,8 @@ def test_creating_a_token_requires_write_permission_for_its_keys(port):
     made = request_as(port, "GET", "/new", "root")
     assert made.status == 200
     assert b"/v2/keys/_etcd/registry/" in made.body
+
+
+def test_token_url_is_not_loopback_if_the_member_has_another_url():
+    port = Port(advertise_client_urls=("http://127.0.0.1:1", "http://192.0.2.1:1"))
+    assert port.request("PUT", "/new").body.decode() == f"http://192.0.2.1:1{FIRST}"
