@@ -64,6 +64,7 @@ ELSEWHERE = (
         "docs/operations/disaster-recovery.rst",
         "",
     ),  # test_runbook.py and tests/long/fresh
+    ("docs/tutorials/three-machines.rst", ""),  # test_three_machines.py
     ("docs/operations/load-balancing.rst", ""),  # test_load_balancers.py
     ("docs/operations/installation.rst", ""),  # tests/long/fresh
 )
