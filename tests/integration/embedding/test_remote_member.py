@@ -7,8 +7,10 @@ import ctypes
 import os
 import signal
 import socket
+import ssl
 import struct
 import subprocess
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
@@ -20,12 +22,13 @@ from twisted.protocols.policies import WrappingFactory
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
-from kvd.client import aio, sync, v3
-from kvd.embedding import remote_resource
+from kvd.client import TLS, aio, sync, v3
+from kvd.embedding import remote_resource, tls_endpoint
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.embedding.mounted_helpers import http2_server
 from tests.integration.conftest import watchers
+from tests.net.tls.helpers import BOTH, Certificates
 from tests.support.guarded_site import enable_auth
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.reactor_thread import react
@@ -306,3 +309,118 @@ def test_client_cannot_leak_a_watch_by_making_the_site_stop_reading(make_site, m
     assert status_of(site.curl("/version")) == 200
     client.close()  # With the response unread, this is a reset.
     until(lambda: not site.link.open_sockets())
+
+
+class TlsMember:
+    """A TLS server that requires a certificate, and a site with ``tls_endpoint``."""
+
+    def __init__(self, stack, directory):
+        self._stack, self._directory = stack, directory
+        self._listener = stack.enter_context(socket.create_server((HOST, 0)))
+        self._listener.settimeout(WAIT_TIMEOUT_SECONDS)
+        self.certificates = Certificates()
+        self.issue("site", "first")
+        self.tls_version = ssl.TLSVersion.TLSv1_3
+
+    def issue(self, file, name, **options):
+        """Replace a certificate, by default with one from the intermediate CA."""
+        certificates = self.certificates
+        options.setdefault("authority", certificates.middle)
+        issued = certificates.issue(name, usage=BOTH, **options)
+        certificates.add(file, issued, certificates.middle)
+        for path, data in certificates.files.items():
+            (self._directory / path).write_bytes(data)
+
+    def start_site(self, host=HOST):
+        tls = TLS.from_files(
+            ca_file=self._directory / "ca.pem",
+            cert_file=self._directory / "site.pem",
+            key_file=self._directory / "site.key",
+        )
+        url = f"https://{host}:{self._listener.getsockname()[1]}"
+        return ForwardingSite(self._stack, tls_endpoint(reactor, url, tls))
+
+    def accept(self):
+        """Complete a handshake, read a request, and return the connection."""
+        directory = self._directory
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_verify_locations(directory / "ca.pem")
+        context.load_cert_chain(directory / "server.pem", directory / "server.key")
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.maximum_version = self.tls_version
+        connection = context.wrap_socket(self._listener.accept()[0], server_side=True)
+        assert self._stack.enter_context(connection).recv(4096)
+        return connection
+
+    def name_presented_by(self, site):
+        """Serve one request, and return the common name of the site's certificate."""
+        request = site.curl("/version")
+        connection = self.accept()
+        subject = dict(field for (field,) in connection.getpeercert()["subject"])
+        connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+        assert status_of(request) == 200
+        return subject["commonName"]
+
+
+@pytest.fixture
+def tls_member(tmp_path):
+    with ExitStack() as stack:
+        yield TlsMember(stack, tmp_path)
+
+
+def test_tls_endpoint_sends_its_chain_and_follows_a_renewal(tls_member, tmp_path):
+    site = tls_member.start_site()
+    assert tls_member.name_presented_by(site) == "first"
+    (tmp_path / "site.key").write_text("half written")
+    assert tls_member.name_presented_by(site) == "first"
+    tls_member.issue("site", "renewed")
+    assert tls_member.name_presented_by(site) == "renewed"
+
+
+@pytest.mark.parametrize(("host", "ca"), [("other.example", "ca"), (HOST, "other_ca")])
+def test_tls_endpoint_sends_nothing_to_an_impostor(tls_member, host, ca):
+    authority = getattr(tls_member.certificates, ca)
+    tls_member.issue("server", "impostor", hosts=[host], authority=authority)
+    write = tls_member.start_site().curl("/v2/keys/a", "-XPUT")
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        tls_member.accept()
+    assert status_of(write) == 503
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def test_write_that_was_sent_over_tls_never_gets_the_retryable_503(tls_member, version):
+    tls_member.tls_version = version
+    write = tls_member.start_site().curl("/v2/keys/a", "-XPUT")
+    tls_member.accept().close()
+    assert status_of(write) == 502
+
+
+@pytest.mark.parametrize("host", [HOST, "localhost"])
+def test_tls_endpoint_works_while_the_thread_pool_is_busy(tls_member, host):
+    is_over = threading.Event()
+
+    async def fill_pool(reactor):
+        for _ in range(reactor.getThreadPool().max):
+            reactor.callInThread(is_over.wait)
+
+    try:
+        react(fill_pool)
+        assert tls_member.name_presented_by(tls_member.start_site(host)) == "first"
+    finally:
+        is_over.set()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error", "message"),
+    [
+        ((None, "https://a:1", TLS()), TypeError, "reactor"),
+        ((reactor, b"https://a:1", TLS()), TypeError, "url"),
+        ((reactor, "https://a:1", None), TypeError, "tls"),
+        ((reactor, "http://a:1", TLS()), ValueError, "https://host:port"),
+        ((reactor, "https://a:1/kvd", TLS()), ValueError, "https://host:port"),
+        ((reactor, "https://a:1", TLS(b"nonsense")), ValueError, "PEM"),
+    ],
+)
+def test_tls_endpoint_rejects_invalid_arguments(arguments, error, message):
+    with pytest.raises(error, match=message):
+        tls_endpoint(*arguments)
