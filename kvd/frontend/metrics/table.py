@@ -40,16 +40,16 @@ def parse_descriptions(text: str) -> tuple[MetricDescription, ...]:
 
 
 ETCD: Final = parse_descriptions("""
-gauge     etcd_server_has_leader                              1 if this member has a leader, 0 otherwise
-gauge     etcd_server_is_leader                               1 if this member is the leader, 0 otherwise
-gauge     etcd_server_is_learner                              1 if this member is a learner (non-voting), 0 otherwise
+gauge     etcd_server_has_leader                              Whether this member has a leader
+gauge     etcd_server_is_leader                               Whether this member is the leader
+gauge     etcd_server_is_learner                              Whether this member is a learner (non-voting)
 counter   etcd_server_leader_changes_seen_total               Number of leader changes seen by this member
 gauge     etcd_server_proposals_committed_total               Raft commit index: the last entry known to be stored on a quorum
 gauge     etcd_server_proposals_applied_total                 Raft applied index: the last entry applied to this member's store
 gauge     etcd_server_proposals_pending                       Number of writes waiting to be committed and applied
 counter   etcd_server_proposals_failed_total                  Number of writes that timed out
 counter   etcd_server_read_indexes_failed_total               Number of linearizable reads that timed out
-gauge     etcd_server_snapshot_apply_in_progress_total        1 while this member is applying a snapshot from the leader
+gauge     etcd_server_snapshot_apply_in_progress_total        Whether this member is applying a snapshot from the leader
 gauge     etcd_server_id{server_id}                           Always 1; the label is this member's ID
 gauge     etcd_server_version{server_version}                 Always 1; the label is the etcd version reported to clients
 gauge     etcd_cluster_version{cluster_version}               Always 1; the label is the cluster version, once it has been decided
@@ -94,7 +94,7 @@ counter   etcd_debugging_server_lease_expired_total           Number of leases t
 histogram etcd_disk_wal_fsync_duration_seconds                Latency of WAL fsync calls
 gauge     etcd_disk_wal_write_bytes_total                     Bytes written to the WAL since startup
 histogram etcd_debugging_snap_save_total_duration_seconds     Time taken to save a snapshot, which is written incrementally in the background
-gauge     etcd_network_active_peers{Local,Remote}             1 for each peer that this member is connected to
+gauge     etcd_network_active_peers{Local,Remote}             Whether this member is connected to the peer
 counter   etcd_network_disconnected_peers_total{Local,Remote}  Number of peer connections lost
 counter   etcd_network_peer_sent_bytes_total{To}              Bytes of messages and snapshots sent to a peer
 counter   etcd_network_peer_received_bytes_total{From}        Bytes received from a peer
@@ -105,13 +105,13 @@ histogram etcd_network_peer_round_trip_time_seconds{To}       Round-trip time of
 OWN: Final = parse_descriptions("""
 gauge     kvd_version{version}                                Always 1; the label is the kvd version
 gauge     kvd_feature_level                                   Feature level of the cluster: the lowest kvd_feature_level_max of all members
-gauge     kvd_authentication{api}                             1 if authentication is enabled for the API
+gauge     kvd_authentication{api}                             Whether authentication is enabled for the API
 gauge     kvd_feature_level_max                               Highest feature level that this member's release supports
 gauge     kvd_raft_term                                       Current Raft term
 gauge     kvd_cluster_id{cluster_id}                          Always 1; the label is the ID of this member's cluster
 gauge     kvd_cluster_size                                    Intended number of voters (cluster-size), or 0 without autopilot
 gauge     kvd_unreachable_members{role}                       Members that do not respond to this leader, by role: voter, learner or read-replica
-gauge     kvd_alarm{type}                                     1 while any member has raised this v3 alarm: NOSPACE or CORRUPT
+gauge     kvd_alarm{type}                                     Whether any member has raised this v3 alarm: NOSPACE or CORRUPT
 gauge     kvd_voter{peer_urls}                                Always 1; one series for each voting member that this member knows of
 gauge     kvd_follower_lag_entries{To}                        Replication lag of a follower in Raft entries; reported only by the leader
 histogram kvd_event_loop_lag_seconds                          Delay with which the event loop runs a timer, sampled 10 times per second
@@ -138,8 +138,8 @@ gauge     kvd_snapshot_index                                  Raft log index of 
 gauge     kvd_snapshot_bytes                                  Size of the latest snapshot
 gauge     kvd_snapshot_age_seconds                            Age of the latest snapshot; absent if it was taken before startup
 gauge     kvd_state_compared_index                            Raft log index of the last corruption check between members; 0 if there was none
-gauge     kvd_state_differs{To}                               1 if the peer's data differed from this member's at the last corruption check
-gauge     kvd_snapshot_out_of_space                           1 while there is not enough disk space to save a snapshot or receive one from the leader
+gauge     kvd_state_differs{To}                               Whether the peer's data differed from this member's at the last corruption check
+gauge     kvd_snapshot_out_of_space                           Whether there is not enough disk space to save a snapshot or receive one from the leader
 gauge     kvd_disk_free_bytes                                 Free disk space for the data or WAL directory, whichever has less
 gauge     kvd_quota_live_bytes                                Size of the data of both APIs that only clients can free; the store is full when this reaches the quota
 gauge     kvd_leases                                          Number of leases
@@ -148,12 +148,12 @@ counter   kvd_quota_compactions_total                         Number of compacti
 gauge     kvd_mvcc_history_seconds                            Age of the oldest readable v3 revision, at most the member's uptime
 gauge     kvd_mvcc_live_bytes                                 Size that the v3 store would have after a full compaction
 gauge     kvd_disk_reserve_bytes                              Free disk space below which writes are rejected (disk-reserve-bytes)
-gauge     kvd_out_of_space                                    1 while writes are rejected because disk space is low
+gauge     kvd_out_of_space                                    Whether writes are rejected because disk space is low
 counter   kvd_audit_lines_lost_total                          Number of audit log lines that could not be written
 counter   kvd_health_checks_total{healthy}                    Number of /health responses, by result
 gauge     kvd_backup_lag_seconds                              With backup-url, the time since the archive was last known to restore the current state
 gauge     kvd_backup_last_success_timestamp_seconds           With backup-url, the time up to which the archive is known to be restorable, in seconds since the Unix epoch, or 0
-gauge     kvd_backup_failing                                  With backup-url, 1 while this member cannot use the archive or has found it corrupt, otherwise 0
+gauge     kvd_backup_failing                                  With backup-url, whether this member cannot use the archive or has found it corrupt
 counter   kvd_backup_failures_total                           With backup-url, the number of failed attempts to access the archive
 gauge     kvd_certificate_days_left{file}                     Days until a TLS certificate expires
 """)

@@ -20,6 +20,7 @@ from kvd.frontend.metrics.table import (
     PROCESS,
     MetricDescription,
 )
+from kvd.server.proxy.metrics import PROXY
 
 TABLE = (
     MetricDescription("a_total", "counter", "what a is", ("x", "y")),
@@ -131,3 +132,11 @@ def test_metric_values_can_be_looked_up_by_name_and_labels():
         FakeCollector(Sample("a_total", 2, ("p", "q")), Sample("b_total", 1))
     )
     assert exposition.values({"a_total"}) == {("a_total", (("x", "p"), ("y", "q"))): 2}
+
+
+def test_no_help_text_looks_like_a_sample():
+    """Scripts search the whole page for text such as ``etcd_server_has_leader 1``."""
+    sample = re.compile(r"_\w+ ([-+.\d]|NaN\b|Inf\b)")
+    metrics = (*ETCD, *OWN, *PROCESS, *PROXY)
+    lines = [f"# HELP {metric.name} {metric.meaning}" for metric in metrics]
+    assert list(filter(sample.search, lines)) == []
