@@ -10,10 +10,12 @@ from __future__ import annotations
 
 import json
 from contextlib import nullcontext
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
+from kvd.cli.kvctl.commands.v3 import keys
 from kvd.cli.kvctl.connection import srv
 from kvd.cli.kvctl.connection.transport import BlockingTransport, EndpointResponse
 from tests.cli.kvctl.conftest import run_kvctl
@@ -79,7 +81,7 @@ V3_FLAGS = {
         "--min-create-rev=1 --max-create-rev=1": REJECTED,
         "--min-mod-rev=1 --max-mod-rev=1": REJECTED,
     },
-    "del a": {**V3_RANGE, "--prev-kv --range": REJECTED},
+    "del a": {**V3_RANGE, "--prev-kv": REJECTED},
     "watch a": {
         **V3_PREFIX,
         "--rev=9": '"start_revision":9',
@@ -293,3 +295,39 @@ def test_piped_password_precedes_a_piped_value(trace):
 def test_rejected_srv_records_fall_back_only_to_explicit_endpoints(trace):
     assert trace("get a -d plain").startswith("status: 1\n")
     assert "to http://m:1" in trace("get a -d plain --endpoints m:1")
+
+
+@pytest.fixture
+def interrupted_pauses(monkeypatch):
+    """The lengths of a command's pauses, each of which ends with Ctrl-C."""
+    pauses = []
+
+    def interrupt(seconds):
+        pauses.append(seconds)
+        raise KeyboardInterrupt
+
+    delete = partial(keys.delete, pause=interrupt)
+    monkeypatch.setattr(keys, "delete", delete)
+    return pauses
+
+
+def test_del_with_two_words_can_be_interrupted_after_a_warning(
+    trace, interrupted_pauses
+):
+    result = trace("del a b", API="3")
+    assert "err: Warning: deleting every key from 'a' up to 'b'" in result
+    assert "deleterange" not in result
+    assert interrupted_pauses == [2]
+
+
+@pytest.mark.parametrize("words", ["a b --range", "a", "a --range", "a --prefix"])
+def test_explicit_del_neither_warns_nor_pauses(trace, interrupted_pauses, words):
+    result = trace(f"del {words}", API="3")
+    assert "deleterange" in result
+    assert "Warning" not in result
+    assert not interrupted_pauses
+
+
+def test_del_with_two_words_deletes_the_range_after_its_pause(trace, monkeypatch):
+    monkeypatch.setattr(keys, "RANGE_PAUSE_SECONDS", 0)
+    assert '"range_end":"Yg=="' in trace("del a b", API="3")

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import time
 from base64 import b64decode
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from typing import Final
 
 from kvd.cli.kvctl.apis.gateway import (
     BlockingGatewayClient,
@@ -17,6 +19,8 @@ from kvd.cli.kvctl.apis.gateway import (
 from kvd.cli.kvctl.apis.other_api import missing_key_hint
 from kvd.cli.kvctl.command import Context, value_argument
 from kvd.cli.kvctl.errors import V3_BAD_ARGUMENTS, CommandError
+
+RANGE_PAUSE_SECONDS: Final = 2
 
 
 def put(context: Context) -> None:
@@ -96,11 +100,25 @@ def get(context: Context) -> None:
             context.warn(f"hint: {hint}")
 
 
-def delete(context: Context) -> None:
-    """Remove a key, or a range of keys."""
-    response = connect_gateway(context).call(
-        "kv/deleterange", key_range_fields(context)
-    )
+def delete(context: Context, pause: Callable[[float], object] = time.sleep) -> None:
+    """
+    Remove a key, or a range of keys.
+
+    A second argument may be the rest of an unquoted key. Like etcdctl since 3.6, the
+    command therefore leaves time for Ctrl-C, unless it has ``--range``.
+
+    :param pause: sleeps for the given number of seconds.
+    """
+    fields = key_range_fields(context)
+    if len(context.args) > 1 and not context.is_set("range"):
+        first, end = context.args
+        context.warn(
+            f"Warning: deleting every key from {first!r} up to {end!r} in "
+            f"{RANGE_PAUSE_SECONDS} seconds; press Ctrl-C to cancel, or pass --range "
+            "to skip this pause"
+        )
+        pause(RANGE_PAUSE_SECONDS)
+    response = connect_gateway(context).call("kv/deleterange", fields)
     print_response(context, response, [str(response.get("deleted", 0))])
 
 

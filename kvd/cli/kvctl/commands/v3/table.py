@@ -57,8 +57,9 @@ COMMANDS: Final = (
     CliCommand(
         "del",
         "commands.v3.keys:delete",
-        "Delete keys, and print their number.",
+        "Delete a key or the range [KEY, RANGE_END), and print the count.",
         *_RANGE,
+        flag("--range", "Delete up to RANGE_END without a warning and a pause."),
     ),
     CliCommand("history", "commands.v3.history:run", "Show a key's past values.", _KEY),
     CliCommand(
