@@ -42,6 +42,15 @@ PIPE_CLOSED = 128 + signal.SIGPIPE
 _ONLY_ETCDCTL: Final = (
     "defrag elect endpoint make-mirror migrate move-leader snapshot txn"
 )
+_EQUIVALENTS: Final = {
+    "endpoint": {"health": "kvctl cluster-health", "status": "kvctl status"},
+    "snapshot": {
+        "save": "kvctl backup save",
+        "status": "kvctl backup verify",
+        "restore": "kvd restore",
+    },
+}
+"""kvd's own commands for the subcommands of etcdctl that kvctl lacks."""
 _NAMES_IN_V3: Final = {"set": "put", "rm": "del"}
 _COMMANDS: Final = {"2": v2_table.COMMANDS, "3": v3_table.COMMANDS}
 _OTHER_API: Final = {"2": "3", "3": "2"}
@@ -272,7 +281,7 @@ def _suggest_alternative(error: click.UsageError, argv: Sequence[str], api: str)
     if name == "bench":
         return "kvctl bench has been removed; use: etcdctl check perf"
     if name in _ONLY_ETCDCTL.split():
-        return f"kvctl does not implement {name}; use: etcdctl {name}"
+        return _suggest_equivalent(name, argv)
     if name[0] == "-" and name[1:].isdigit():
         return "put -- before a value that starts with a dash"
     other = _OTHER_API[api]
@@ -287,6 +296,15 @@ def _suggest_alternative(error: click.UsageError, argv: Sequence[str], api: str)
     if name in _NAMES_IN_V3:
         advice += f" (the v3 equivalent is {_NAMES_IN_V3[name]})"
     return f"{name} needs the v{other} API; {advice}"
+
+
+def _suggest_equivalent(name: str, argv: Sequence[str]) -> str:
+    """Name kvd's own command for one of etcdctl, or else etcdctl itself."""
+    equivalents = _EQUIVALENTS.get(name, {})
+    for word in argv:
+        if word in equivalents:
+            return f"kvctl does not implement {name} {word}; use: {equivalents[word]}"
+    return f"kvctl does not implement {name}; use: etcdctl {name}"
 
 
 def print_help(context: Context) -> int:
