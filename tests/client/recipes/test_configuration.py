@@ -183,3 +183,13 @@ def test_closed_config_keeps_its_last_values(start, store):
     config.close()
     store.put("/c/a", "2")
     assert dict(config) == {"a": "1"}
+
+
+def test_loop_over_items_or_values_survives_a_deleted_setting(start, store):
+    store.put_all([("/c/a", "1"), ("/c/b", "2")])
+    config = start()
+    pairs = zip(config.items(), config.values(), strict=True)
+    next(pairs)
+    store.delete(prefix("/c/"))
+    assert not config
+    assert list(pairs) == [(("b", "2"), "2")]
