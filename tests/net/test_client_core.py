@@ -15,6 +15,7 @@ from kvd.net.client_core import (
     parse_endpoint,
 )
 from kvd.store.mvcc import rpc_errors
+from tests.support.client_port import Port, parse_responses
 
 LEARNER = rpc_errors.NOT_SUPPORTED_FOR_LEARNER.text
 
@@ -110,3 +111,26 @@ def test_loopback_url_is_discovered_only_through_a_loopback_endpoint(url):
 )
 def test_host_that_only_resembles_loopback_is_discovered(host):
     assert may_discover(parse_endpoint(host), [parse_endpoint("10.0.0.1")])
+
+
+def test_write_that_a_full_member_rejects_may_go_to_another():
+    port = Port(connections_max=1)
+    port.connect()
+    output, _ = port.fetch(b"PUT /v2/keys/a HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    (response,) = parse_responses(output, ["PUT"])
+    assert classify_response(response.status, response.body) is Verdict.NOT_APPLIED
+
+
+@pytest.mark.parametrize(
+    ("status", "body"),
+    [
+        (500, b"too many connections"),
+        (502, b"too many connections"),
+        (503, b"too many connections\n"),
+        (503, b"upstream has too many connections"),
+    ],
+)
+def test_response_that_only_resembles_a_full_member_has_an_unknown_outcome(
+    status, body
+):
+    assert classify_response(status, body) is Verdict.UNKNOWN
