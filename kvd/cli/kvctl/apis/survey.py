@@ -21,6 +21,7 @@ from kvd.cli.kvctl.connection.transport import EndpointResponse
 from kvd.cli.kvctl.errors import AllEndpointsFailed, ClusterError, InvalidResponse
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.health.client_urls import is_shared, urls_to_check
+from kvd.health.findings import Finding, Level
 from kvd.health.member import Member
 from kvd.health.observations import (
     NOTHING,
@@ -61,6 +62,29 @@ class DiscoveredCluster:
     shared_urls: frozenset[str] = frozenset()
     foreign_urls: frozenset[str] = frozenset()
     listed: Sequence[Member] = ()
+
+    def unaddressed_members(self) -> list[Member]:
+        """Return the started members that have neither an endpoint nor an own URL."""
+        return [
+            member
+            for member in self.members
+            if member.has_started
+            and member.member_id not in self.endpoints
+            and self.shared_urls.issuperset(member.client_urls)
+        ]
+
+    def check_given_endpoints(self) -> list[Finding]:
+        """Report the user's endpoints that lead to another cluster, as in a split brain."""
+        urls = sorted(self.foreign_urls.intersection(self.given_endpoints.values()))
+        if not urls:
+            return []
+        names = ", ".join(member.display_name for member in self.members)
+        message = (
+            f"the endpoints belong to different clusters: that of {names} has no "
+            f"member at {', '.join(urls)}"
+        )
+        advice = "compare kvctl --no-sync member list for each endpoint"
+        return [Finding(Level.PROBLEM, "cluster", message, advice)]
 
 
 class OtherResponder(InvalidResponse):
@@ -140,17 +164,25 @@ class MemberStatusCollector:
         A member that cannot be addressed is skipped if the cluster has a quorum.
         Otherwise it counts as unreachable, so that the outage is reported.
         """
+        unaddressed = found.unaddressed_members()
+        advertised = {url for member in found.listed for url in member.client_urls}
+        failures = [
+            found.errors[url]
+            for url in sorted({*self._cluster.endpoints} - advertised)
+            if url in found.errors and url not in found.given_endpoints.values()
+        ]
 
         def fetch_status(member: Member) -> Observation:
             endpoint = found.endpoints.get(member.member_id)
             if endpoint is not None:
                 return self._fetch_member_status(member, endpoint)
-            if member.has_started and found.shared_urls.issuperset(member.client_urls):
+            if member in unaddressed:
                 return Observation(
                     member=member,
                     at_seconds=self._clock(),
-                    problem=_NO_URL,
-                    is_skipped=True,
+                    problem="; ".join([_NO_URL, *failures]),
+                    # With a failed endpoint for each, the user has listed them all.
+                    is_skipped=len(failures) < len(unaddressed),
                 )
             errors = (
                 found.errors.get(url, f"{url} leads to another member")

@@ -25,7 +25,7 @@ from kvd.cli.kvctl.errors import (
     command_error,
 )
 from kvd.cli.kvctl.jobs import JobPool
-from kvd.health.client_urls import own_urls, urls_to_check
+from kvd.health.client_urls import is_shared, own_urls, urls_to_check
 from kvd.health.findings import Level
 from kvd.health.links import check_links
 from kvd.health.member import Member
@@ -40,11 +40,14 @@ class _Target(NamedTuple):
     """
     A member with the client URLs at which it is checked.
 
-    :ivar has_own_url: False if other members may respond at those URLs.
+    :ivar own_urls: the URLs that only this member advertises. Any other URL may be a
+        balancer's.
+    :ivar listed: all members, with their advertised URLs.
     """
 
     member: Member
-    has_own_url: bool
+    own_urls: Sequence[str]
+    listed: Sequence[Member]
 
 
 def check_health(
@@ -112,7 +115,7 @@ def parse_health(body: bytes) -> bool:
 
 def _connect_and_list_members(context: Context) -> tuple[Cluster, list[_Target]]:
     """
-    Connect to the cluster, list its members, and warn of any that is unverifiable.
+    Connect to the cluster, list its members, and warn of any without a usable URL.
 
     :raises CommandError: if the member list is unavailable.
     """
@@ -125,14 +128,12 @@ def _connect_and_list_members(context: Context) -> tuple[Cluster, list[_Target]]
         raise command_error(error, SERVER_ERROR) from None
     targets = []
     for member, advertised in zip(members, listed, strict=True):
-        has_own_url = bool(own_urls(member, listed))
-        if advertised.client_urls and not has_own_url:
+        if advertised.client_urls and not member.client_urls:
             context.warn(
                 f"Warning: member {member.member_id} is unverified, because it "
-                "advertises no client URL that leads only to it from this machine; "
-                "add one to its advertise-client-urls"
+                "advertises only loopback URLs; list its address in --endpoints"
             )
-        targets.append(_Target(member, has_own_url))
+        targets.append(_Target(member, own_urls(advertised, listed), listed))
     return cluster, targets
 
 
@@ -165,13 +166,17 @@ def _observe_health(context: Context, cluster: Cluster, target: _Target) -> Obse
         try:
             healthy = parse_health(cluster.query_endpoint(url, _HEALTH).body)
             metrics = _fetch_metrics(cluster, url) if healthy else {}
-            if target.has_own_url:
-                require_responder(member, server_id(metrics))
+            is_verified = _verify_responder(target, url, server_id(metrics))
         except ClusterError as error:
             context.print_lines(
                 f"failed to check the health of {who} on {url}: {error}"
             )
             continue
+        if not is_verified:
+            context.warn(
+                f"Warning: {who} is unverified, because other members can respond at "
+                f"{url}; give it a URL of its own in advertise-client-urls"
+            )
         seen = Observation(
             member=member, endpoint=url, healthy=healthy, metrics=metrics
         )
@@ -182,6 +187,20 @@ def _observe_health(context: Context, cluster: Cluster, target: _Target) -> Obse
     tried = " ".join(member.client_urls)
     context.print_lines(f"{who} is unreachable: [{tried}] are all unreachable")
     return Observation(member=member)
+
+
+def _verify_responder(target: _Target, url: str, responder_id: str) -> bool:
+    """
+    Return whether a response at a URL describes the target rather than any member.
+
+    :raises OtherResponder: if it came from another cluster, or from another member at
+        the target's own URL.
+    """
+    is_listed = any(member.member_id == responder_id for member in target.listed)
+    if url in target.own_urls or not is_listed:
+        require_responder(target.member, responder_id)
+    is_target = responder_id in {"", target.member.member_id}
+    return is_target and not is_shared(url, target.listed)
 
 
 def _fetch_metrics(cluster: Cluster, url: str) -> Metrics:

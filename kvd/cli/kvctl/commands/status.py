@@ -14,7 +14,7 @@ from kvd.cli.kvctl.apis.survey import (
 from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.errors import BAD_CONNECTION, NOT_HEALTHY, command_error
 from kvd.cli.kvctl.jobs import JobPool
-from kvd.health.findings import Level
+from kvd.health.findings import Finding, Level
 from kvd.health.observations import NOTHING, Observation, format_bytes
 from kvd.health.quorum import check_quorum
 
@@ -26,13 +26,20 @@ def run(context: Context) -> int:
         found = collector.discover_members()
     except MemberListUnavailable as error:
         raise command_error(error, BAD_CONNECTION) from None
-    return report(context, collector.fetch_statuses(found))
+    return report(
+        context, collector.fetch_statuses(found), found.check_given_endpoints()
+    )
 
 
-def report(context: Context, observations: Sequence[Observation]) -> int:
+def report(
+    context: Context,
+    observations: Sequence[Observation],
+    endpoint_findings: Sequence[Finding] = (),
+) -> int:
     """Print the status. Return 0 if all members are healthy and there is no problem."""
     quorum, *others = check_quorum(observations)
     findings = [quorum, *(found for found in others if found.level is not Level.OK)]
+    findings += endpoint_findings
     has_problem = any(found.level is Level.PROBLEM for found in findings)
     is_healthy = not has_problem and all(seen.healthy for seen in observations)
     ordered = sorted(observations, key=lambda seen: seen.member.display_name)
@@ -54,7 +61,7 @@ def _describe_member(seen: Observation) -> dict[str, str | int | None]:
         "member": seen.member.display_name,
         "id": seen.member.member_id,
         "state": member_state(seen),
-        "healthy": bool(seen.healthy) and seen.is_healthy,
+        "healthy": None if seen.is_skipped else bool(seen.healthy) and seen.is_healthy,
         "keys": seen.int_metric("etcd_debugging_mvcc_keys_total"),
         "size": seen.int_metric("etcd_mvcc_db_total_size_in_bytes"),
         "version": seen.own_version or seen.version or None,

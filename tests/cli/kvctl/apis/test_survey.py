@@ -219,3 +219,19 @@ def test_unreachable_majority_is_a_lost_quorum_unless_a_member_is_healthy(has_le
     advertised = [[PROXY, url] for url in (M1, M2, M3)]
     seen = observe(serving(PROXY, "a1", advertised, has_leader=has_leader), PROXY)
     assert ("quorum" in problems(seen)) is not has_leader
+
+
+def test_member_whose_given_endpoint_fails_is_unreachable_rather_than_skipped():
+    responses = serving(M1, "a1", [[PROXY]] * 3) | serving(M2, "a2", [[PROXY]] * 3)
+    assert observe(responses, M1, M2)[2].is_skipped
+    seen = observe(responses, M1, M2, M3)
+    assert summarize_health(seen).title == "m3 is unreachable."
+    assert f"{M3}/debug/vars: connection refused" in seen[2].problem
+
+
+def test_given_endpoint_of_another_cluster_is_a_problem():
+    responses = serving(M1, "a1", [[M1]]) | serving(M2, "a2", [[M1], [M2]])
+    assert not make_survey(responses, M1).discover_members().check_given_endpoints()
+    (found,) = make_survey(responses, M1, M2).discover_members().check_given_endpoints()
+    assert found.level is Level.PROBLEM
+    assert found.message.endswith(f"that of m1 has no member at {M2}")

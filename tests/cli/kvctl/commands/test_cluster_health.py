@@ -230,3 +230,23 @@ def test_members_behind_one_balancer_are_healthy_but_unverified():
     )
     assert "member a is unverified" in result.err
     assert "member b is unverified" in result.err
+
+
+def test_unrelated_store_at_a_shared_url_makes_no_member_healthy():
+    listed = advertising(a=["http://lb:1"], b=["http://lb:1"])
+    result = run("cluster-health", listed, *[HEALTHY, metrics_of("f")] * 2)
+    assert result.out.endswith("cluster is unavailable\n")
+
+
+@pytest.mark.parametrize("responder", ["a", "b"])
+def test_member_found_at_a_given_endpoint_is_unverified_if_another_responds(responder):
+    urls = ["http://localhost:1"]
+    listed = {"members": [{"id": id_, "name": id_, "clientURLs": urls} for id_ in "ab"]}
+    identity = {"raft.status": {"id": "a"}}
+    result = run(
+        "cluster-health", listed, listed, identity, HEALTHY, metrics_of(responder)
+    )
+    assert "member a is healthy" in result.out
+    assert ("member a is unverified" in result.err) is (responder == "b")
+    assert "member b is unreachable" in result.out
+    assert "list its address in --endpoints" in result.err

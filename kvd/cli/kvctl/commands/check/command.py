@@ -78,6 +78,7 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
         yield from _check_server_certificates(cluster.endpoints, files, jobs)
         return
     seen = collector.fetch_statuses(found)
+    yield from found.check_given_endpoints()
     summary = health.summarize_health(seen)
     yield Finding(summary.level, "health", summary.title)
     yield from health.check_cluster(seen)
