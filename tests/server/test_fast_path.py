@@ -20,7 +20,8 @@ V2_BYTES_MAX, V3_BYTES_MAX = 100, 200
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 ROUTES = ["kv/put", "watch", "unknown", ""]
 PATHS = [
-    *("/v2/keys", "/v2/keys/", "/v2/keys/a/b/", "/v2/keysa", "/v2/key", "/v2/keys%2Fa"),
+    *("/v2/keys", "/v2/keys/", "/v2/keys/a/b/", "/v2/keysa", "/v2/key"),
+    "/v2/keys/a%2Fb",
     *(prefix + route for prefix in PREFIXES for route in ROUTES),
     *("/v3", "/v3beta", "/v3gamma/kv/put", "/v30/kv/put"),
 ]
@@ -65,8 +66,5 @@ def test_both_paths_choose_the_same_handler_body_limit_and_auditing(
                 outcomes.append((head.split()[1], body, audited))
             fast, klein = outcomes
             assert fast == klein, (method, size)
-            is_served = (
-                path.startswith((*PREFIXES, "/v2/keys/", "/v2/keys%"))
-                or path == "/v2/keys"
-            )
+            is_served = path.startswith((*PREFIXES, "/v2/keys/")) or path == "/v2/keys"
             assert (fast[0] == b"400") is is_served
