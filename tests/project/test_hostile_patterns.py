@@ -70,6 +70,7 @@ WORST = {
     ],
     "kvd.server.options.load._SERVICE_LINK": [option("A_SERVICE_PORT_")],
     "kvd.cli.backup._TIMESTAMP_NAME": [fill("0")],
+    "kvd.net.client_core._LOOPBACK_HOST": [option("127.", "!"), option("0.", "!")],
     "kvd.net.client_core._URL_PATTERN": [option("a", "#"), option("/a", "#")],
     "kvd.bootstrap.discovery.registry._DIGITS": [fill("0")],
     "kvd.base.gocompat.strings._BAD_ESCAPE": [fill("%41"), fill("%4", "1")],

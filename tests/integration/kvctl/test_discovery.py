@@ -64,8 +64,11 @@ def namespace(tmp_path_factory):
     name = f"kvdt-dns-{os.getpid()}"
     resolving = Path("/etc/netns") / name / "resolv.conf"
     alone = single_member(Implementation.KVD, tmp_path_factory.mktemp("alone"))
-    url = "http://127.0.0.1:2379"
-    options = alone.options | {"listen-client-urls": url, "advertise-client-urls": url}
+    options = alone.options | {
+        "listen-client-urls": "http://127.0.0.1:2379",
+        # Unlike etcdctl, kvctl would ignore a loopback URL of a host from DNS.
+        "advertise-client-urls": f"http://m1.{DOMAIN}:2379",
+    }
     member = NamespacedServer(Implementation.KVD, alone.location, options)
     member.namespace = name
     dns = None
