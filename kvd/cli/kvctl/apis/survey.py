@@ -74,7 +74,7 @@ class DiscoveredCluster:
         ]
 
     def check_given_endpoints(self) -> list[Finding]:
-        """Report the user's endpoints that lead to another cluster, as in a split brain."""
+        """Report the user's endpoints that lead to another cluster."""
         urls = sorted(self.foreign_urls.intersection(self.given_endpoints.values()))
         if not urls:
             return []
