@@ -1,5 +1,5 @@
-# A single member on the loopback interface. Start it with:
-#   twistd -n kvd --config conf/single.yml
+# A single member on the loopback interface. Start it with make run, or with:
+#   twistd -n --pidfile= kvd --config conf/single.yml
 name: default
 data-dir: default.kvd
 listen-client-urls: http://127.0.0.1:2379

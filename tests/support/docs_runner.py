@@ -39,9 +39,6 @@ _WATCHES = re.compile(
     r'grpc_server_msg_received_total\{.*grpc_method="Watch".*\}) (\S+)',
     re.MULTILINE,
 )
-# These commands use the default ports, so the environment must override them. The test
-# directory is not a checkout, so make's install step is skipped.
-_ON_DEFAULTS = {"make run": "make run -o .venv/server.stamp"}
 
 
 class DocsRunner:
@@ -145,16 +142,9 @@ class DocsRunner:
 
     def start(self, command: str, **environment: str) -> BackgroundProcess:
         """Start a member in the background."""
-        if command in _ON_DEFAULTS:
-            command = _ON_DEFAULTS[command]
-            peer = f"localhost:{self.ports['2380']}"
-            environment |= {
-                "KVD_LISTEN_CLIENT_URLS": f"http://{HOST}:{self.ports['2379']}",
-                "KVD_ADVERTISE_CLIENT_URLS": f"http://localhost:{self.ports['2379']}",
-                "KVD_LISTEN_PEER_URLS": f"http://{HOST}:{self.ports['2380']}",
-                "KVD_INITIAL_ADVERTISE_PEER_URLS": f"http://{peer}",
-                "KVD_INITIAL_CLUSTER": f"default=http://{peer}",
-            }
+        if command == "make run":
+            # The test directory is not a checkout, so skip the installation.
+            command += " -o .venv/server.stamp"
         line = self._remap_line(Line(command))
         words = shlex.split(line.command.replace("\\\n", ""))
         # In parallel runs, fork members to start them faster, as servers.py does.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 import subprocess
 
 import attrs
@@ -216,3 +217,32 @@ def test_single_member_example_can_be_restarted_and_removes_its_pid_file(reader)
         assert (reader.directory / "twistd.pid").exists()
         assert reader.end_one(running) == 0
         assert not (reader.directory / "twistd.pid").exists()
+
+
+def test_make_run_prints_and_runs_the_twistd_command_of_the_quick_start(reader):
+    command = "twistd -n --pidfile= kvd --config conf/single.yml --ui edit"
+    assert command in (DOCS / "tutorials/quick-start.rst").read_text()
+
+    running = reader.start("make run")
+    reader.wait_ready()
+
+    assert f".venv/bin/{command}\n" in running.output()
+    assert "KvdService#info] ready to serve" in running.output()
+    assert not (reader.directory / "twistd.pid").exists()
+
+
+def test_make_run_keeps_the_data_of_a_default_member_and_of_a_killed_run(reader):
+    reader.start(
+        "kvd --listen-client-urls http://127.0.0.1:2379"
+        " --advertise-client-urls http://localhost:2379"
+        " --listen-peer-urls http://127.0.0.1:2380"
+    )
+    reader.wait_ready()
+    reader.type([Line("kvctl put greeting hello", "OK\n")])
+    reader.stop()
+
+    for _ in range(2):
+        reader.start("make run")
+        reader.wait_ready()
+        reader.type([Line("kvctl get greeting", "greeting\nhello\n")])
+        reader.end("make run", signal.SIGKILL)
