@@ -1,5 +1,5 @@
 """
-Write the chart, and the tables of the performance page and the README.
+Write the chart and the tables of the performance page.
 
 The input is the ``--json`` output of ``run`` and ``growth`` in ``bench/published``.
 """
@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from bench.report import CHART, PAGE, README, Results, fill_tables
+from bench.report import CHART, PAGE, Results, fill_tables
 
 
 def main() -> int:
@@ -24,8 +24,7 @@ def main() -> int:
     except ValueError as error:
         print(error, file=sys.stderr)
         return 2
-    for file in (PAGE, README):
-        page = fill_tables(file.read_text(encoding="utf-8"), results)
-        file.write_text(page, encoding="utf-8")
+    page = fill_tables(PAGE.read_text(encoding="utf-8"), results)
+    PAGE.write_text(page, encoding="utf-8")
     chart.draw(results, CHART)
     return 0

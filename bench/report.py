@@ -13,19 +13,15 @@ import attrs
 ROOT = Path(__file__).parent.parent
 PUBLISHED = ROOT / "bench" / "published"
 PAGE = ROOT / "docs" / "reference" / "performance.rst"
-README = ROOT / "README.rst"
 CHART = PAGE.with_suffix(".svg")
 SECURE = "Three members, mutual TLS and RBAC"
 SINGLE = "One member, no TLS"
 V2 = "The v2 API"
-BRIEF_FAILOVER = (
-    "Time until three members accept writes again, and the writes that fail"
-)
 FAILOVER = "Failover"
 GROWTH = "CPU milliseconds per operation"
 # The servers of the growth benchmark.
 NATIVE, PURE, ETCD = "Native", "Pure-Python", "etcd"
-# The failover cases in the README and the chart, with their labels.
+# The failover cases in the chart, with their labels.
 FAULT_LABELS = {
     "3 members, crash": "The leader's process is killed",
     "3 members, restart": "The leader restarts",
@@ -111,12 +107,11 @@ class Results:
     def tables(self) -> dict[str, Rows]:
         """Return all tables by caption. The first row has the headings."""
         return {
-            BRIEF_FAILOVER: self._failover(FAULT_LABELS),
             SECURE: self._throughput(SECURE),
             SINGLE: self._throughput(SINGLE),
             V2: self._throughput(V2),
             GROWTH: self.growth,
-            FAILOVER: self._failover(_ALL_FAULT_LABELS),
+            FAILOVER: self._failover(),
             "Store size (kvd / etcd)": self._sizing(),
         }
 
@@ -141,12 +136,12 @@ class Results:
         has_pure = any(row[-1] for row in rows[1:])
         return rows if has_pure else [row[:-1] for row in rows]
 
-    def _failover(self, labels: dict[str, str]) -> Rows:
-        """Return the medians and ranges of the given cases."""
+    def _failover(self) -> Rows:
+        """Return the medians and ranges of all failover cases."""
         rows = [
             ["Fault", "kvd, ms", "Failed", f"etcd {self.etcd_failover}, ms", "Failed"]
         ]
-        for case, label in labels.items():
+        for case, label in _ALL_FAULT_LABELS.items():
             rows.append([label])
             for cells in self.failovers[case]:
                 rows[-1] += [_with_range(*cells[:3]), _with_range(*cells[3:])]

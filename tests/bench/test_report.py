@@ -13,7 +13,6 @@ from bench.report import (
     FAILOVER,
     PAGE,
     PUBLISHED,
-    README,
     ROOT,
     SINGLE,
     V2,
@@ -24,15 +23,15 @@ from bench.report import (
 OUTDATED = "run python -m bench publish"
 
 
-def test_performance_page_and_readme_show_the_published_results():
-    page = "".join(file.read_text(encoding="utf-8") for file in (PAGE, README))
+def test_performance_page_shows_the_published_results():
+    page = PAGE.read_text(encoding="utf-8")
     results = Results.read()
     assert page.count(".. table::") == len(results.tables())
     assert fill_tables(page, results) == page, OUTDATED
 
 
 def test_readme_chart_was_drawn_from_the_published_results():
-    readme = README.read_text(encoding="utf-8")
+    readme = (ROOT / "README.rst").read_text(encoding="utf-8")
     assert f".. image:: {CHART.relative_to(ROOT)}" in readme
     chart = html.unescape(CHART.read_text(encoding="utf-8"))
     assert Results.read().describe_chart() in chart, OUTDATED

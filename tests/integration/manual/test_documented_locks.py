@@ -133,6 +133,7 @@ def test_docs_do_not_show_the_unsafe_locks_of_third_party_python_clients():
     with_locks = [page for page in pages if untested.search(page.read_text())]
     # These pages show the lock of kvd's own client, which is tested above.
     assert {page.name for page in with_locks} == {
+        "README.rst",
         "distributed-locks.rst",
         "quick-start.rst",
         "client.rst",
