@@ -16,12 +16,13 @@ from kvd.frontend.metrics.table import ETCD, OWN, PROCESS
 from kvd.server.options.unsupported_options import UNSUPPORTED
 
 RELEASED = Path(__file__).with_name("released_names.txt")
-REFERENCE = Path(__file__).parents[2] / "docs/reference/python-api.rst"
+REFERENCE = Path(__file__).parents[2] / "docs/reference/python-api"
 
 
 def current_names() -> set[str]:
     options = [*BY_NAME, *OLD_NAMES, *(option.name for option in UNSUPPORTED)]
-    modules = re.findall(r"automodule:: (\S+)", REFERENCE.read_text())
+    pages = "".join(page.read_text() for page in REFERENCE.glob("*.rst"))
+    modules = re.findall(r"automodule:: (\S+)", pages)
     return {
         *(f"option {name}" for name in options),
         *(f"metric {metric.name}" for metric in (*ETCD, *OWN, *PROCESS)),
