@@ -21,6 +21,8 @@ exclude_patterns = ["_build"]
 
 html_theme = "furo"
 html_title = f"kvd {release}"
+html_static_path = ["_static"]
+html_css_files = ["manual.css"]
 html_search_scorer = str(HERE / "search-scorer.js")
 
 # In a console example, copy the commands without their prompts and output.

@@ -1,4 +1,4 @@
-"""The search of the built manual, in a real browser."""
+"""The search and the layout of the built manual, in a real browser."""
 
 from __future__ import annotations
 
@@ -28,6 +28,12 @@ FIRST_RESULTS = {
     "CPU": "operations/tuning",
     "Kubernetes": "operations/helm",
 }
+DESKTOP = {"width": 1280, "height": 800}
+PHONE = {"width": 390, "height": 800}
+# The theme hides the overflow of the page, and scrolls that of each table.
+OVERFLOWING = """elements => elements
+    .filter(element => element.scrollWidth > element.clientWidth + 1)
+    .map(element => element.innerText.slice(0, 60))"""
 
 
 @pytest.fixture(scope="module")
@@ -59,3 +65,49 @@ def test_documentation_search_ranks_design_pages_last(browser, manual, query):
 
     assert set(is_design) == {False, True}
     assert is_design == sorted(is_design)
+
+
+def layout_problems(page):
+    """Return the start of the text of whatever is too wide, by the window's width."""
+    problems = {}
+    for size, selector in (
+        (DESKTOP, "html, article, .table-wrapper, td, th"),
+        (PHONE, "html, article"),
+    ):
+        page.set_viewport_size(size)
+        if found := page.eval_on_selector_all(selector, OVERFLOWING):
+            problems[size["width"]] = found
+    return problems
+
+
+def test_manual_fits_the_window_and_shows_all_table_columns_on_a_desktop(
+    browser, manual
+):
+    files = sorted(manual.rglob("*.html"))
+    problems = {}
+    with browser.new_page() as page:
+        for file in files:
+            page.goto(file.as_uri())
+            if found := layout_problems(page):
+                problems[str(file.relative_to(manual))] = found
+
+    assert len(files) > 60
+    assert problems == {}
+
+
+@pytest.mark.parametrize(
+    ("style", "widths"),
+    [
+        ("h1 { min-width: 1500px }", {390, 1280}),
+        ("h1 { min-width: 500px }", {390}),
+        ("table { min-width: 1000px }", {1280}),
+    ],
+)
+def test_layout_check_of_the_manual_detects_wide_content(
+    browser, manual, style, widths
+):
+    with browser.new_page() as page:
+        page.goto((manual / "operations/tls.html").as_uri())
+        page.add_style_tag(content=style)
+
+        assert set(layout_problems(page)) == widths
