@@ -155,7 +155,7 @@ def test_dashboard_queries_only_existing_metrics(tmp_path):
         for number, expression in enumerate(drawn)
     ]
     promtool_accepts({"groups": [{"name": "drawn", "rules": rules}]}, tmp_path)
-    known = set(re.findall(r"^   \* - ``(\w+)``$", MONITORING, re.MULTILINE))
+    known = set(re.findall(r"^``(\w+)`` \(", MONITORING, re.MULTILINE))
     named = re.findall(
         r"\b(?:etcd|kvd|process|os)_\w+", " ".join([*drawn, *EXPRESSIONS])
     )
