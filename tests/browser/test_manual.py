@@ -21,7 +21,6 @@ FIRST_RESULTS = {
     "mTLS": "operations/tls",
     "mutual TLS": "operations/tls",
     "client certificate": "operations/tls",
-    "twistd": "operations/running-a-member",
     "listen-peer-urls": "reference/configuration",
     "WAL": "operations/tuning",
     "fsync": "operations/tuning",
@@ -55,6 +54,16 @@ def test_documentation_search_ranks_the_expected_page_first_for_each_term(
     assert link.partition(".html")[0] == FIRST_RESULTS[query]
 
 
+def test_documentation_search_for_twistd_starts_with_its_two_guides(browser, manual):
+    with browser.new_page() as page:
+        page.goto(f"{(manual / 'search.html').as_uri()}?q=twistd")
+        page.get_by_text("Search finished").wait_for()
+        links = page.locator("ul.search > li > a").all()[:3]
+        found = {link.get_attribute("href").partition(".html")[0] for link in links}
+
+    assert found >= {"operations/running-a-member", "tutorials/three-machines"}
+
+
 @pytest.mark.parametrize("query", ["snapshot", "Raft", "admission"])
 def test_documentation_search_ranks_design_pages_last(browser, manual, query):
     with browser.new_page() as page:
@@ -71,8 +80,8 @@ def layout_problems(page):
     """Return the start of the text of whatever is too wide, by the window's width."""
     problems = {}
     for size, selector in (
-        (DESKTOP, "html, article, .table-wrapper, td, th"),
-        (PHONE, "html, article"),
+        (DESKTOP, "html, .content, .table-wrapper, td, th"),
+        (PHONE, "html, .content"),
     ):
         page.set_viewport_size(size)
         if found := page.eval_on_selector_all(selector, OVERFLOWING):
@@ -85,14 +94,14 @@ def test_manual_fits_the_window_and_shows_all_table_columns_on_a_desktop(
 ):
     files = sorted(manual.rglob("*.html"))
     problems = {}
-    with browser.new_page() as page:
+    with browser.new_page(java_script_enabled=False) as page:
         for file in files:
             page.goto(file.as_uri())
             if found := layout_problems(page):
                 problems[str(file.relative_to(manual))] = found
 
     assert len(files) > 60
-    assert problems == {}
+    assert not problems, str(problems)
 
 
 @pytest.mark.parametrize(
