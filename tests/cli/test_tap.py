@@ -137,11 +137,11 @@ def test_malformed_flags_print_one_error_line_each_and_exit_with_status_2(
     assert out == ""
     assert err.splitlines() == [
         "kvd: config-file: none.yml: No such file or directory",
+        'kvd: pre-vote: expected true or false (got "maybe", flag --pre-vote)',
         (
             "kvd: snapshot-count: expected a whole number from 0 to 1000000000 "
             '(got "x", flag --snapshot-count)'
         ),
-        'kvd: pre-vote: expected true or false (got "maybe", flag --pre-vote)',
     ]
 
 

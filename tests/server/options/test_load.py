@@ -185,21 +185,21 @@ def test_all_errors_are_reported_together_with_value_and_source():
             "kvd.yml:5)"
         ),
         (
+            "listen-client-urls: expected IP in URL for binding (http://example.com:1) "
+            '(got "http://example.com:1", kvd.yml:2)'
+        ),
+        (
+            'pre-vote: expected true or false (got "maybe", environment variable '
+            "KVD_PRE_VOTE)"
+        ),
+        (
             "snapshot-count: expected a whole number from 0 to 1000000000 "
             '(got "1,000", kvd.yml:1)'
         ),
         'max-wals: expected a whole number from 0 to 10000 (got "1,2", kvd.yml:6)',
         (
-            "listen-client-urls: expected IP in URL for binding (http://example.com:1) "
-            '(got "http://example.com:1", kvd.yml:2)'
-        ),
-        (
             "log-level: expected one of debug, info, warn, error, panic, fatal "
             '(got "loud", flag --log-level)'
-        ),
-        (
-            'pre-vote: expected true or false (got "maybe", environment variable '
-            "KVD_PRE_VOTE)"
         ),
         (
             "advertise-client-urls: --advertise-client-urls is required when "
