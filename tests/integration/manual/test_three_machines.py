@@ -7,6 +7,7 @@ Its client commands run on machine 1, and on a workstation that has an unrelated
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 from contextlib import ExitStack, suppress
@@ -136,3 +137,22 @@ def test_three_machines_tutorial_works_from_a_member_and_a_workstation(
         machine.follow(steps(PAGE, "Stopping the cluster"))
     pid_files = [machine.directory / "twistd.pid" for machine in members]
     until(lambda: not any(path.exists() for path in pid_files))
+
+
+def test_three_machines_tutorial_sets_up_client_certificates(machines):
+    *members, workstation = machines
+    create, file, start, connect = steps(PAGE, "Requiring client certificates")
+    copied = ["ca.pem", "crl.pem", "server.pem", "server.key", "peer.pem", "peer.key"]
+
+    workstation.do(create)
+    for number, machine in enumerate(members, 1):
+        certificates = machine.directory / "certificates"
+        certificates.mkdir()
+        for name in copied:
+            shutil.copy(workstation.directory / "certificates" / name, certificates)
+        (machine.directory / file.name).write_text(configuration(file.text, number, ""))
+        machine.do(start)
+    logs = [machine.directory / "twistd.log" for machine in members]
+    until(lambda: all("ready to serve" in log.read_text() for log in logs))
+
+    workstation.do(connect)
