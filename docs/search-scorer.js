@@ -18,6 +18,10 @@ var Scorer = {
     // Sphinx does not distinguish a page's title from its section headings.
     const query = new URLSearchParams(window.location.search).get("q");
     const inTitle = !anchor && title.toLowerCase().includes(query.trim().toLowerCase());
-    return inTitle ? score + Scorer.title : score;
+    if (inTitle) return score + Scorer.title;
+    // Pages that contain all words of a query often tie. Prefer those with some in their title.
+    const queryWords = query.toLowerCase().split(/\W+/).filter(Boolean);
+    const titleWords = anchor ? [] : title.toLowerCase().split(/\W+/);
+    return score + queryWords.filter((word) => titleWords.includes(word)).length;
   },
 };

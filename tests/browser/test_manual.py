@@ -18,6 +18,8 @@ FIRST_RESULTS = {
     "high availability": "operations/high-availability",
     "quorum": "operations/high-availability",
     "RBAC": "operations/access-control",
+    "enable authentication": "operations/access-control",
+    "python client certificate": "python/client",
     "mTLS": "operations/tls",
     "mutual TLS": "operations/tls",
     "client certificate": "operations/tls",
