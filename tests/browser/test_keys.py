@@ -349,6 +349,30 @@ class TestChanges:
         expect(opened.page).to_have_url(re.compile("#/keys/$"))
         assert member.fetch("/v2/keys/yard")[0] == 404
 
+    @pytest.mark.parametrize("path", ["/", "//", "nameless//"])
+    def test_deleting_a_directory_without_a_name_needs_confirmation(
+        self, visit, member, path
+    ):
+        put_v3(member, {f"{path}key": "1"})
+        opened = visit(member.url, f"#/v3/{path}")
+        shown = opened.page.locator("main#keys article")
+        allow_changes(opened.page)
+        shown.get_by_role("button", name="Delete").click()
+        confirmation = shown.get_by_label("to confirm")
+        expect(confirmation).to_be_visible()
+        assert shown.get_by_role("button", name="Delete").count() == 0
+        # A form with one field is submitted by Enter, even if it has no button.
+        for text in ("", "wrong"):
+            confirmation.fill(text)
+            confirmation.press("Enter")
+        confirmation.fill(path)
+        expect(shown.get_by_role("button", name="Delete")).to_be_visible()
+        assert not opened.writes()
+        opened.may_write = True
+        with opened.page.expect_response("**/kv/txn") as deletion:
+            confirmation.press("Enter")
+        assert deletion.value.ok
+
 
 @pytest.fixture(scope="module")
 def guarded(make_members):

@@ -157,10 +157,12 @@ export function Remove({ root, path, entry, allowed, reload, done }) {
   const [typed, setTyped] = useState("");
   const [problem, setProblem] = useState("");
   const { dir, count } = entry;
-  const name = path.replace(/\/$/, "").split("/").pop();
+  const name = path.replace(/\/$/, "").split("/").pop() || path;
   const sure = allowed && (!dir || typed === name);
   const go = async (event) => {
     event.preventDefault();
+    // Enter submits the form even while it has no button.
+    if (!sure) return;
     try {
       await remove({ root, path, ...entry });
       done();
