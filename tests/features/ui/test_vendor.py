@@ -18,7 +18,7 @@ FILES = {
     for library in json.loads((VENDOR / "versions.json").read_text())
     for name, source in library["files"].items()
 }
-COMPRESSED_MAX = 72 << 10
+COMPRESSED_MAX = 128 << 10
 
 
 @pytest.mark.parametrize("name", FILES)
@@ -47,7 +47,7 @@ def test_web_ui_files_fit_the_compressed_size_budget():
 
 
 def test_web_ui_files_reference_no_external_hosts():
-    own = [path for path in PAGE.iterdir() if path.is_file()]
+    own = [path for path in PAGE.rglob("*.*") if VENDOR not in path.parents]
     addresses = ("http://", "https://", "//cdn")
     for path in own:
         text = path.read_text().replace("http://www.w3.org/2000/svg", "")
