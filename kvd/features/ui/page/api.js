@@ -14,7 +14,8 @@ const kept = "kvd" + location.pathname;
 
 export const credentials = {
   get: () => JSON.parse(sessionStorage.getItem(kept)),
-  set: (user, password, token) => sessionStorage.setItem(kept, JSON.stringify({ user, password, token })),
+  set: (user, password, token) =>
+    sessionStorage.setItem(kept, JSON.stringify({ user, password, token })),
   clear: () => sessionStorage.removeItem(kept),
 };
 
@@ -23,10 +24,16 @@ export const session = { me: null, status: null };
 
 export function basicAuthorization() {
   const who = credentials.get();
-  return who ? { Authorization: "Basic " + btoa(unescape(encodeURIComponent(`${who.user}:${who.password}`))) } : {};
+  return who
+    ? {
+        Authorization:
+          "Basic " + btoa(unescape(encodeURIComponent(`${who.user}:${who.password}`))),
+      }
+    : {};
 }
 
-export const promptSignIn = (detail) => dispatchEvent(new CustomEvent("kvd-sign-in", { detail }));
+export const promptSignIn = (detail) =>
+  dispatchEvent(new CustomEvent("kvd-sign-in", { detail }));
 
 // The error for a path that the user may not read. A guest is prompted to sign in.
 export function forbidden(root, path) {
@@ -47,17 +54,30 @@ export async function request(address, options) {
 // Send a request to the v2 or v3 API. A starting member would hold it until it has a leader, and
 // browsers allow only six connections per host.
 export async function requestPublic(path, options) {
-  if (!session.me.serving) throw new ApiError(503, "unavailable", "This member cannot serve keys until the cluster has elected a leader.");
+  if (!session.me.serving)
+    throw new ApiError(
+      503,
+      "unavailable",
+      "This member cannot serve keys until the cluster has elected a leader.",
+    );
   return request(`../${path}`, options);
 }
 
 // Call one of the web UI's own endpoints.
 export async function api(name, params = {}, { signal } = {}) {
-  const response = await request(`api/${name}?${query(params)}`, { headers: basicAuthorization(), signal });
+  const response = await request(`api/${name}?${query(params)}`, {
+    headers: basicAuthorization(),
+    signal,
+  });
   if (response.ok) return response.json();
   const data = await response.json().catch(() => ({}));
   if (response.status === 401) promptSignIn(data.error);
-  throw new ApiError(response.status, data.code ?? "unavailable", data.error ?? `The member returned HTTP status ${response.status}.`, data);
+  throw new ApiError(
+    response.status,
+    data.code ?? "unavailable",
+    data.error ?? `The member returned HTTP status ${response.status}.`,
+    data,
+  );
 }
 
 // Yield the JSON objects of a response that has one per line. `onData` is called for all data,

@@ -2,7 +2,21 @@
 import { api, credentials, session, sleep } from "./api.js";
 import { Find } from "./find.js";
 import { decodePath, format, setClock, topOf } from "./format.js";
-import { Icon, go, html, keyboard, render, useCallback, useEffect, useKeys, useLayoutEffect, useMemo, useNow, useRef, useState } from "./parts.js";
+import {
+  Icon,
+  go,
+  html,
+  keyboard,
+  render,
+  useCallback,
+  useEffect,
+  useKeys,
+  useLayoutEffect,
+  useMemo,
+  useNow,
+  useRef,
+  useState,
+} from "./parts.js";
 import { screens } from "./shell.js";
 import "./keys.js";
 import "./cluster.js";
@@ -17,11 +31,21 @@ const SILENCE_MS = 10_000;
 // "#/keys/a/b?c=d" -> {name: "keys", root: "v2", path: "/a/b", params: {c: "d"}}
 // Without a path, the root is `home`, the API that has the user's keys.
 function readRoute(hash, home) {
-  const [, name, path, query] = /^#\/([^/?]*)([^?]*)\??(.*)$/.exec(hash) ?? ["", "keys", "", ""];
+  const [, name, path, query] = /^#\/([^/?]*)([^?]*)\??(.*)$/.exec(hash) ?? [
+    "",
+    "keys",
+    "",
+    "",
+  ];
   const pairs = query.split("&").filter(Boolean);
-  const params = Object.fromEntries(pairs.map((pair) => /^([^=]*)=?(.*)$/s.exec(pair).slice(1).map(decodePath)));
-  if (name === "v3") return { name: "keys", root: "v3", path: decodePath(path.slice(1)), params };
-  return path ? { name, root: "v2", path: decodePath(path).replace(/(.)\/$/s, "$1"), params } : { name, root: home, path: topOf(home), params };
+  const params = Object.fromEntries(
+    pairs.map((pair) => /^([^=]*)=?(.*)$/s.exec(pair).slice(1).map(decodePath)),
+  );
+  if (name === "v3")
+    return { name: "keys", root: "v3", path: decodePath(path.slice(1)), params };
+  return path
+    ? { name, root: "v2", path: decodePath(path).replace(/(.)\/$/s, "$1"), params }
+    : { name, root: home, path: topOf(home), params };
 }
 
 function useHash() {
@@ -39,7 +63,9 @@ const theme = document.documentElement.dataset;
 if (localStorage.getItem("kvd-theme")) theme.theme = localStorage.getItem("kvd-theme");
 
 function Theme() {
-  const [dark, setDark] = useState(theme.theme ? theme.theme === "dark" : scheme.matches);
+  const [dark, setDark] = useState(
+    theme.theme ? theme.theme === "dark" : scheme.matches,
+  );
   const turn = () => {
     theme.theme = dark ? "light" : "dark";
     localStorage.setItem("kvd-theme", theme.theme);
@@ -53,7 +79,9 @@ function Theme() {
 function Health({ status }) {
   if (!status?.members) return null;
   const { members, healthy, leader, health } = status;
-  const look = { critical: "health critical", warning: "health warning" }[health?.state] ?? "health";
+  const look =
+    { critical: "health critical", warning: "health warning" }[health?.state] ??
+    "health";
   return html`<a class=${look} href="#/cluster" title=${health?.title}>
     <span class="dots" aria-hidden="true">${Array.from({ length: members }, (_, at) => html`<i class=${at < healthy ? "" : "gone"}></i>`)}</span>
     <span>${leader ? `${healthy} of ${members} healthy` : `${healthy} of ${members}, no leader`}</span>
@@ -81,14 +109,17 @@ function Changes({ me, until, setUntil }) {
 
 function UserMenu({ me, signOut, signIn }) {
   if (me.auth_method === "certificate" || me.auth_method === "host") {
-    const label = me.auth_method === "host" ? me.user : `${me.user} (client certificate)`;
+    const label =
+      me.auth_method === "host" ? me.user : `${me.user} (client certificate)`;
     return html`<span class="user dim" title=${label}>${label}</span>`;
   }
   if (me.user && credentials.get()) {
     return html`<button class="button plain" popovertarget="who"><span class="user">${me.user}</span></button>
       <div popover id="who" class="panel"><button class="button" onClick=${signOut}>Sign out</button></div>`;
   }
-  return me.authentication ? html`<button class="button" onClick=${() => signIn("")}>Sign in</button>` : null;
+  return me.authentication
+    ? html`<button class="button" onClick=${() => signIn("")}>Sign in</button>`
+    : null;
 }
 
 function SignIn({ reason, done }) {
@@ -129,7 +160,10 @@ function Help({ close }) {
     keyboard.on = !on;
     setOn(!on);
   };
-  const rows = [...GENERAL, ...screens.map(({ hotkey, title }) => [`g ${hotkey}`, title])];
+  const rows = [
+    ...GENERAL,
+    ...screens.map(({ hotkey, title }) => [`g ${hotkey}`, title]),
+  ];
   const part = (title, keys) => html`<section>
     <h2>${title}</h2>
     <dl>
@@ -162,8 +196,15 @@ function useOthers(me) {
     if (!me) return undefined;
     const ask = async () => {
       const { members } = await api("cluster");
-      const reachable = members.filter((member) => member.id !== me.member_id && member.client_urls?.length);
-      setOthers(reachable.map(({ name, client_urls: [url] }) => ({ name, url: url.replace(/\/$/, "") })));
+      const reachable = members.filter(
+        (member) => member.id !== me.member_id && member.client_urls?.length,
+      );
+      setOthers(
+        reachable.map(({ name, client_urls: [url] }) => ({
+          name,
+          url: url.replace(/\/$/, ""),
+        })),
+      );
     };
     const timer = setTimeout(() => ask().catch(() => {}), 2000);
     return () => clearTimeout(timer);
@@ -172,13 +213,23 @@ function useOthers(me) {
 }
 
 function Footer({ me, status, live }) {
-  const hint = ([key, does]) => html`<span>${key.split(" ").map((name) => html`<kbd>${name}</kbd> `)}${does}</span>`;
-  const [title, field] = me.default_api === "v3" ? ["Revision", "revision"] : ["Index", "index"];
+  const hint = ([key, does]) =>
+    html`<span>${key.split(" ").map((name) => html`<kbd>${name}</kbd> `)}${does}</span>`;
+  const [title, field] =
+    me.default_api === "v3" ? ["Revision", "revision"] : ["Index", "index"];
   return html`<footer class="foot">
     <span>Connected to <b>${me.member}</b>${me.proxy_address && ` through a proxy at ${me.proxy_address}`}</span>
     <span>${title} <b>${format.number(status?.[field] ?? me[field])}</b></span>
     <span>${live}</span>
-    <span class="keys-help">${keyboard.on && [["/", "go to a key"], ["j k", "move"], ["w", "watch"], ["?", "help"]].map(hint)}</span>
+    <span class="keys-help">${
+      keyboard.on &&
+      [
+        ["/", "go to a key"],
+        ["j k", "move"],
+        ["w", "watch"],
+        ["?", "help"],
+      ].map(hint)
+    }</span>
   </footer>`;
 }
 
@@ -220,7 +271,11 @@ function App() {
     let stopped = false;
     const poll = async () => {
       try {
-        const latest = await api("status", {}, { signal: AbortSignal.timeout(SILENCE_MS) });
+        const latest = await api(
+          "status",
+          {},
+          { signal: AbortSignal.timeout(SILENCE_MS) },
+        );
         if (stopped) return;
         setStatus((session.status = latest));
         setGone(null);
@@ -244,18 +299,22 @@ function App() {
   useKeys({
     "?": () => setHelp(true),
     "/": () => document.querySelector(".find input")?.focus(),
-    ...Object.fromEntries(screens.map(({ name, hotkey }) => [`g ${hotkey}`, () => go(`#/${name}`)])),
+    ...Object.fromEntries(
+      screens.map(({ name, hotkey }) => [`g ${hotkey}`, () => go(`#/${name}`)]),
+    ),
   });
 
   const screen = screens.find(({ name }) => name === route.name) ?? screens[0];
-  const place = screen.name === "keys" && route.path.length > 1 ? route.path : screen.title;
+  const place =
+    screen.name === "keys" && route.path.length > 1 ? route.path : screen.title;
   useEffect(() => {
     document.title = [place, me?.title, "kvd"].filter(Boolean).join(" · ");
   }, [place, me]);
   // Navigating away dismisses the sign-in form.
   useEffect(() => setSigning((reason) => (me ? null : reason)), [hash]);
 
-  if (!me && signing === null) return gone && html`<${UnreachableBanner} since=${gone} others=${others} />`;
+  if (!me && signing === null)
+    return gone && html`<${UnreachableBanner} since=${gone} others=${others} />`;
   const signedIn = (who) => {
     setMe(who);
     setSigning(null);
@@ -270,22 +329,27 @@ function App() {
       <a class="mark" href="#/keys">kvd</a><span class="title">${me?.title}</span>
       <nav class="tabs" aria-label="Screens">
         ${screens.map(
-          ({ name, title }) => html`<a href=${`#/${name}`} aria-current=${name === screen.name ? "page" : null}>${title}</a>`,
+          ({ name, title }) =>
+            html`<a href=${`#/${name}`} aria-current=${name === screen.name ? "page" : null}>${title}</a>`,
         )}
       </nav>
-      ${me && [
-        html`<${Find} root=${route.root} roots=${me.roots} />`,
-        html`<${Health} status=${gone ? null : status} />`,
-        html`<div class="account">
+      ${
+        me && [
+          html`<${Find} root=${route.root} roots=${me.roots} />`,
+          html`<${Health} status=${gone ? null : status} />`,
+          html`<div class="account">
           <${Changes} me=${me} until=${until} setUntil=${setUntil} />
           <${UserMenu} me=${me} signOut=${signOut} signIn=${setSigning} />
         </div>`,
-      ]}
+        ]
+      }
       <${Theme} />
     </header>
-    ${signing === null
-      ? html`<${screen.component} key=${`${screen.name} ${me.user} ${JSON.stringify(me.read)} ${me.serving}`} route=${route} me=${me} status=${status} allowed=${until > 0} />`
-      : html`<${SignIn} reason=${signing} done=${signedIn} />`}
+    ${
+      signing === null
+        ? html`<${screen.component} key=${`${screen.name} ${me.user} ${JSON.stringify(me.read)} ${me.serving}`} route=${route} me=${me} status=${status} allowed=${until > 0} />`
+        : html`<${SignIn} reason=${signing} done=${signedIn} />`
+    }
     ${me ? html`<${Footer} me=${me} status=${status} live=${gone ? "Disconnected" : status ? "Live" : "Connecting"} />` : html`<footer class="foot" />`}
     ${gone && html`<${UnreachableBanner} me=${me} since=${gone} others=${others} />`}
     ${help && html`<${Help} close=${() => setHelp(false)} />`}

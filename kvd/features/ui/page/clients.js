@@ -3,7 +3,12 @@ import { format, html, registerScreen, usePolled, useState } from "./shell.js";
 import { Table } from "./cluster.js";
 import { Waiting } from "./keys.js";
 
-const RANKED = { cpu: "CPU", memory_bytes: "Memory", requests_per_second: "Requests/s", watchers: "Watchers" };
+const RANKED = {
+  cpu: "CPU",
+  memory_bytes: "Memory",
+  requests_per_second: "Requests/s",
+  watchers: "Watchers",
+};
 const NAMES = ["Client", ...Object.values(RANKED), "Connections", "Throttled", "Shed"];
 
 const clientRow = (client) => [
@@ -11,7 +16,9 @@ const clientRow = (client) => [
   `${(100 * client.cpu).toFixed(1)} %`,
   format.bytes(client.memory_bytes),
   client.requests_per_second.toFixed(1),
-  ...[client.watchers, client.connections, client.throttled, client.shed].map(format.number),
+  ...[client.watchers, client.connections, client.throttled, client.shed].map(
+    format.number,
+  ),
 ];
 
 function Ranking({ seconds, clients, sort }) {

@@ -1,6 +1,16 @@
 // The Cluster screen: the health summary, state histories, charts and members.
 import {
-  api, format, go, html, link, memberTime, registerScreen, useEffect, useKeys, useMemo, useState,
+  api,
+  format,
+  go,
+  html,
+  link,
+  memberTime,
+  registerScreen,
+  useEffect,
+  useKeys,
+  useMemo,
+  useState,
 } from "./shell.js";
 import { Waiting } from "./keys.js";
 
@@ -41,8 +51,14 @@ function paths(times, values, from, to, top) {
 // drag.
 function Line({ times, values, from, to, top, at, point, choose }) {
   const [drag, setDrag] = useState(null);
-  const highest = useMemo(() => values.reduce((most, value) => Math.max(most, value ?? 0), top), [values, top]);
-  const [stroke, fill] = useMemo(() => paths(times, values, from, to, highest), [times, values, from, to, highest]);
+  const highest = useMemo(
+    () => values.reduce((most, value) => Math.max(most, value ?? 0), top),
+    [values, top],
+  );
+  const [stroke, fill] = useMemo(
+    () => paths(times, values, from, to, highest),
+    [times, values, from, to, highest],
+  );
   const part = (event) => {
     const { left, width } = event.currentTarget.getBoundingClientRect();
     return Math.min(1, Math.max(0, (event.clientX - left) / width));
@@ -50,7 +66,8 @@ function Line({ times, values, from, to, top, at, point, choose }) {
   const move = (event) => {
     const time = from + part(event) * (to - from);
     const next = times.findIndex((other) => other >= time);
-    const near = next > 0 && time - times[next - 1] < times[next] - time ? next - 1 : next;
+    const near =
+      next > 0 && time - times[next - 1] < times[next] - time ? next - 1 : next;
     point?.(near < 0 ? times.length - 1 : near);
     if (drag) setDrag([drag[0], part(event)]);
   };
@@ -87,7 +104,8 @@ function readTime(text, now) {
 // Parse the time range from the URL: {last} or {from, to}.
 function readRange({ last, from, to }, now = memberTime()) {
   const begin = readTime(from, now);
-  if (begin) return { from: begin, to: Math.max(begin + 10_000, readTime(to, now) ?? now) };
+  if (begin)
+    return { from: begin, to: Math.max(begin + 10_000, readTime(to, now) ?? now) };
   return { last: LENGTHS.some(([name]) => name === last) ? last : DEFAULT_RANGE };
 }
 
@@ -98,7 +116,9 @@ function useCluster(params, health) {
   useEffect(() => {
     const controller = new AbortController();
     const { last, ...range } = readRange(params);
-    const length = last ? LENGTHS.find(([name]) => name === last)[2] : range.to - range.from;
+    const length = last
+      ? LENGTHS.find(([name]) => name === last)[2]
+      : range.to - range.from;
     let timer;
     let since = 0;
     const ask = async () => {
@@ -107,7 +127,9 @@ function useCluster(params, health) {
       try {
         const cluster = await api("cluster", asked, { signal: controller.signal });
         // Show a new cluster from its start time.
-        const known = cluster.state_histories.flatMap(({ spans }) => spans.filter(({ state }) => state !== "unknown"));
+        const known = cluster.state_histories.flatMap(({ spans }) =>
+          spans.filter(({ state }) => state !== "unknown"),
+        );
         const first = Math.min(cluster.to - MINUTE, ...known.map((span) => span.from));
         if (last && !since && first > cluster.from) {
           since = first;
@@ -119,7 +141,8 @@ function useCluster(params, health) {
         setAnswer((before) => ({ ...before, problem }));
       }
       // Polling sooner would move the chart by less than a pixel.
-      if (!document.hidden) timer = setTimeout(ask, Math.min(30_000, Math.max(2000, length / 360)));
+      if (!document.hidden)
+        timer = setTimeout(ask, Math.min(30_000, Math.max(2000, length / 360)));
     };
     const look = () => document.hidden || ask();
     document.addEventListener("visibilitychange", look);
@@ -134,27 +157,68 @@ function useCluster(params, health) {
 }
 
 const two = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 2 });
-const milliseconds = (value) => (value < 1000 ? [two.format(value), "ms"] : [two.format(value / 1000), "s"]);
-const perSecond = (value) => [value < 10 ? two.format(value) : format.number(value), "per second"];
+const milliseconds = (value) =>
+  value < 1000 ? [two.format(value), "ms"] : [two.format(value / 1000), "s"];
+const perSecond = (value) => [
+  value < 10 ? two.format(value) : format.number(value),
+  "per second",
+];
 
 // One entry per chart. `minScale` is the minimum scale, so that small values look small. Heights are
 // square roots, so that other values stay visible next to a peak.
 const CHARTS = [
-  { name: "requests", title: "Requests", of: "all members", minScale: 10, linear: true, text: perSecond },
-  { name: "request_ms", title: "Request latency", of: "mean, slowest member", minScale: 100, text: milliseconds },
-  { name: "writes", title: "Writes", of: "all members", minScale: 10, linear: true, text: perSecond },
-  { name: "fsync_ms", title: "fsync latency", of: "slowest member", minScale: 100, text: milliseconds },
+  {
+    name: "requests",
+    title: "Requests",
+    of: "all members",
+    minScale: 10,
+    linear: true,
+    text: perSecond,
+  },
+  {
+    name: "request_ms",
+    title: "Request latency",
+    of: "mean, slowest member",
+    minScale: 100,
+    text: milliseconds,
+  },
+  {
+    name: "writes",
+    title: "Writes",
+    of: "all members",
+    minScale: 10,
+    linear: true,
+    text: perSecond,
+  },
+  {
+    name: "fsync_ms",
+    title: "fsync latency",
+    of: "slowest member",
+    minScale: 100,
+    text: milliseconds,
+  },
   {
     name: "lag",
     title: "Replication lag",
     of: "slowest follower",
     minScale: 100,
-    text: (value) => [format.number(value), Math.round(value) === 1 ? "entry" : "entries"],
+    text: (value) => [
+      format.number(value),
+      Math.round(value) === 1 ? "entry" : "entries",
+    ],
   },
-  { name: "loop_ms", title: "Event loop lag", of: "slowest member", minScale: 100, text: milliseconds },
+  {
+    name: "loop_ms",
+    title: "Event loop lag",
+    of: "slowest member",
+    minScale: 100,
+    text: milliseconds,
+  },
 ];
 
-const STEPS = [1 / 6, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 180, 240, 360, 720, 1440].map((minutes) => minutes * MINUTE);
+const STEPS = [1 / 6, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 180, 240, 360, 720, 1440].map(
+  (minutes) => minutes * MINUTE,
+);
 
 const percent = (part) => `${(Math.min(1, Math.max(0, part)) * 100).toFixed(3)}%`;
 
@@ -183,11 +247,16 @@ function StateHistory({ name, spans, part }) {
     <span><b>${name}</b></span>
     <div class="state-history" role="img" aria-label=${`${name} ${describeStates(spans)}`}>
       ${spans.map(({ from, to, state, term }) => {
-        const place = { left: percent(part(from)), width: percent(part(to) - Math.max(0, part(from))) };
+        const place = {
+          left: percent(part(from)),
+          width: percent(part(to) - Math.max(0, part(from))),
+        };
         const wide = part(to) - Math.max(0, part(from)) > 0.05;
         return [
           html`<i class=${look[state] ?? ""} style=${place} />`,
-          state === "leader" && wide && html`<em style=${place}>leader, term ${term}</em>`,
+          state === "leader" &&
+            wide &&
+            html`<em style=${place}>leader, term ${term}</em>`,
         ];
       })}
     </div>
@@ -198,11 +267,15 @@ function StateHistory({ name, spans, part }) {
 // The times of leader changes and outages, which are drawn as lines through all charts.
 function transitionTimes(histories, from, to) {
   const starts = histories
-    .flatMap(({ spans }) => spans.filter(({ state }) => state === "leader" || state === "unreachable"))
+    .flatMap(({ spans }) =>
+      spans.filter(({ state }) => state === "leader" || state === "unreachable"),
+    )
     .map((span) => span.from)
     .filter((time) => time > from && time < to)
     .sort((a, b) => a - b);
-  return starts.filter((time, at) => !at || time - starts[at - 1] > (to - from) / 100).slice(-8);
+  return starts
+    .filter((time, at) => !at || time - starts[at - 1] > (to - from) / 100)
+    .slice(-8);
 }
 
 // The latest known value; the newest samples may be missing.
@@ -220,17 +293,27 @@ function describeChart({ title, of, text }, values, peak) {
 function Peak({ chart, peak, part }) {
   const at = peak ? part(peak.time) : -1;
   if (at < 0 || at > 1 || peak.value < chart.minScale / 2) return null;
-  const place = at < 0.7 ? { left: `calc(${percent(at)} + 6px)` } : { right: `calc(${percent(1 - at)} + 6px)` };
+  const place =
+    at < 0.7
+      ? { left: `calc(${percent(at)} + 6px)` }
+      : { right: `calc(${percent(1 - at)} + 6px)` };
   return html`<em style=${place}>${peak.member}, ${chart.text(peak.value).join(" ")}</em>`;
 }
 
 function Chart({ chart, series, part, critical, at, ...line }) {
   const values = series[chart.name];
   const height = chart.linear ? (value) => value : Math.sqrt;
-  const heights = useMemo(() => values.map((value) => (value == null ? null : height(value))), [values]);
+  const heights = useMemo(
+    () => values.map((value) => (value == null ? null : height(value))),
+    [values],
+  );
   const value = at == null ? last(values) : values[at];
   const [number, unit] = value == null ? ["", ""] : chart.text(value);
-  const stopped = critical && at == null && value === 0 && series.times[values.findLastIndex((other) => other > 0) + 1];
+  const stopped =
+    critical &&
+    at == null &&
+    value === 0 &&
+    series.times[values.findLastIndex((other) => other > 0) + 1];
   return html`<div class="plot">
     <span>${chart.title}<small>${chart.of}</small></span>
     <figure class="chart" role="img" aria-label=${describeChart(chart, values, series.peaks[chart.name])}>
@@ -248,7 +331,10 @@ function ticks(from, to) {
   const first = Math.ceil((from - zone) / step) * step + zone;
   const times = [];
   for (let time = first; time < to; time += step) times.push(time);
-  return times.map((time) => [time, step < MINUTE ? format.clock(time) : format.clock(time).slice(0, 5)]);
+  return times.map((time) => [
+    time,
+    step < MINUTE ? format.clock(time) : format.clock(time).slice(0, 5),
+  ]);
 }
 
 function Axis({ from, to, live, part }) {
@@ -256,7 +342,12 @@ function Axis({ from, to, live, part }) {
   return html`<div class="plot axis" aria-hidden="true">
     <span />
     <span>
-      ${ticks(from, to).filter(free).map(([time, text]) => html`<span style=${{ left: percent(part(time)) }}>${text}</span>`)}
+      ${ticks(from, to)
+        .filter(free)
+        .map(
+          ([time, text]) =>
+            html`<span style=${{ left: percent(part(time)) }}>${text}</span>`,
+        )}
       ${live && html`<span class="end">now</span>`}
     </span>
     <span />
@@ -282,13 +373,20 @@ function Numbers({ series }) {
   const cell = ({ name, linear, text }, at) => {
     const known = series[name].slice(at, at + size).filter((value) => value != null);
     if (!known.length) return "";
-    return text(linear ? known.reduce((sum, value) => sum + value, 0) / known.length : Math.max(...known)).join(" ");
+    return text(
+      linear
+        ? known.reduce((sum, value) => sum + value, 0) / known.length
+        : Math.max(...known),
+    ).join(" ");
   };
   const rows = series.times.flatMap((time, at) =>
     at % size ? [] : [[minute(time), ...CHARTS.map((chart) => cell(chart, at))]],
   );
   const known = rows.filter(([, ...cells]) => cells.some(Boolean));
-  const names = ["From", ...CHARTS.map(({ title, of }) => [title, html`<small>${of}</small>`])];
+  const names = [
+    "From",
+    ...CHARTS.map(({ title, of }) => [title, html`<small>${of}</small>`]),
+  ];
   return html`<details class="numbers">
     <summary>Show chart data as a table</summary>
     <${Table} label="Metrics over time" words=${1} names=${names} rows=${known} />
@@ -301,7 +399,16 @@ function Charts({ cluster, live }) {
   const [at, point] = useState(null);
   const part = (time) => (time - from) / (to - from);
   const choose = (...range) => go(stretch(...range));
-  const shared = { at, point, choose, from, to, part, series, critical: health.state === "critical" };
+  const shared = {
+    at,
+    point,
+    choose,
+    from,
+    to,
+    part,
+    series,
+    critical: health.state === "critical",
+  };
   const cursor = at == null ? null : series.times[at];
   const known = ({ name }) => series[name].some((value) => value != null);
   return html`<div class="plots">
@@ -317,7 +424,9 @@ function Charts({ cluster, live }) {
 
 function HealthSummary({ cluster: { health, leader }, params }) {
   const { last } = readRange(params);
-  const lead = leader?.since && `${leader.name} has been the leader since ${minute(leader.since)} (term ${leader.term}).`;
+  const lead =
+    leader?.since &&
+    `${leader.name} has been the leader since ${minute(leader.since)} (term ${leader.term}).`;
   return html`<header class="headline">
     <div aria-live="polite">
       <h1 class=${health.state}>${health.title}</h1>
@@ -325,7 +434,8 @@ function HealthSummary({ cluster: { health, leader }, params }) {
     </div>
     <nav class="choice" aria-label="Time range">
       ${LENGTHS.map(
-        ([name, title]) => html`<a href=${lengthLink(name)} aria-current=${name === last ? "true" : null}>${title}</a>`,
+        ([name, title]) =>
+          html`<a href=${lengthLink(name)} aria-current=${name === last ? "true" : null}>${title}</a>`,
       )}
     </nav>
   </header>`;
@@ -343,7 +453,9 @@ const STATES = {
 };
 
 function State({ state, since, catching_up: catching, leader }) {
-  const [word, look] = STATES[state === "follower" && !leader ? "leaderless" : state] ?? [state, ""];
+  const [word, look] = STATES[
+    state === "follower" && !leader ? "leaderless" : state
+  ] ?? [state, ""];
   const title = since ? `Since ${format.moment(since)}` : null;
   return html`<span class=${`tag ${look}`} title=${title}>${word}</span>
     ${catching && html` <span class="dim">${format.number(catching.done)} of ${format.number(catching.of)} entries</span>`}`;
@@ -391,25 +503,34 @@ function Aside({ cluster: { health, findings, events, cluster } }) {
     ["Keys", format.number(cluster.keys)],
     ["v2 index", format.number(cluster.index)],
     ["v3 revision", format.number(cluster.revision)],
-    ["Last backup", cluster.backup && (cluster.backup.last ? format.when(cluster.backup.last) : "none yet")],
+    [
+      "Last backup",
+      cluster.backup &&
+        (cluster.backup.last ? format.when(cluster.backup.last) : "none yet"),
+    ],
     ["Backup lag", cluster.backup && `${Math.round(cluster.backup.lag / 1000)} s`],
     ["v3 store", html`<${StoreSize} ...${cluster} />`],
     ["Version", `kvd ${cluster.version}, etcd ${cluster.etcd_version}`],
   ];
-  const fact = ([name, value]) => value && [html`<dt>${name}</dt>`, html`<dd>${value}</dd>`];
+  const fact = ([name, value]) =>
+    value && [html`<dt>${name}</dt>`, html`<dd>${value}</dd>`];
   return html`<aside class="aside scroll" aria-label="Warnings and cluster events">
-    ${findings.length > 0 &&
-    html`<section>
+    ${
+      findings.length > 0 &&
+      html`<section>
       <h2>${health.state === "critical" ? "Recommended actions" : "Warnings"}</h2>
       <ul class="advice">
         ${findings.map(({ level, title, text }) => html`<li class=${level === "problem" ? "bad" : ""}><b>${title}</b>${text}</li>`)}
       </ul>
-    </section>`}
+    </section>`
+    }
     <section>
       <h2>Cluster events</h2>
-      ${events.length > 0
-        ? html`<ol class="cluster-events">${events.map((event) => html`<${ClusterEvent} ...${event} />`)}</ol>`
-        : html`<p class="dim">No events in this time range.</p>`}
+      ${
+        events.length > 0
+          ? html`<ol class="cluster-events">${events.map((event) => html`<${ClusterEvent} ...${event} />`)}</ol>`
+          : html`<p class="dim">No events in this time range.</p>`
+      }
     </section>
     <section>
       <h2>Cluster</h2>
@@ -420,15 +541,21 @@ function Aside({ cluster: { health, findings, events, cluster } }) {
 
 function Cluster({ route, status }) {
   const { cluster, live, problem } = useCluster(route.params, status?.health?.title);
-  useKeys(Object.fromEntries(LENGTHS.map(([name], at) => [String(at + 1), () => go(lengthLink(name))])));
+  useKeys(
+    Object.fromEntries(
+      LENGTHS.map(([name], at) => [String(at + 1), () => go(lengthLink(name))]),
+    ),
+  );
   return html`<main class="screen" id="cluster" aria-label="Cluster">
     <div class="now scroll">
-      ${cluster && [
-        html`<${HealthSummary} cluster=${cluster} params=${route.params} />`,
-        html`<${Charts} cluster=${cluster} live=${live} />`,
-        html`<${Members} ...${cluster} />`,
-        html`<${Numbers} series=${cluster.series} />`,
-      ]}
+      ${
+        cluster && [
+          html`<${HealthSummary} cluster=${cluster} params=${route.params} />`,
+          html`<${Charts} cluster=${cluster} live=${live} />`,
+          html`<${Members} ...${cluster} />`,
+          html`<${Numbers} series=${cluster.series} />`,
+        ]
+      }
       ${!cluster && problem && html`<p role="alert">${problem.message}</p>`}
       ${!cluster && !problem && html`<${Waiting} />`}
     </div>
@@ -437,4 +564,10 @@ function Cluster({ route, status }) {
 }
 
 const keys = LENGTHS.map(([, title], at) => [String(at + 1), `show ${title}`]);
-registerScreen({ name: "cluster", title: "Cluster", hotkey: "c", component: Cluster, keys });
+registerScreen({
+  name: "cluster",
+  title: "Cluster",
+  hotkey: "c",
+  component: Cluster,
+  keys,
+});

@@ -1,7 +1,25 @@
 // The Events screen: recent key changes, followed by live ones.
 import {
-  Diff, follow, format, go, html, Icon, link, memberTime, parentOf, registerScreen, REPLAYED, topOf,
-  useEffect, useKeys, useLayoutEffect, useMemo, useNow, useRef, useState, useWindow,
+  Diff,
+  follow,
+  format,
+  go,
+  html,
+  Icon,
+  link,
+  memberTime,
+  parentOf,
+  registerScreen,
+  REPLAYED,
+  topOf,
+  useEffect,
+  useKeys,
+  useLayoutEffect,
+  useMemo,
+  useNow,
+  useRef,
+  useState,
+  useWindow,
 } from "./shell.js";
 import { Command, ReadablePaths, quoted } from "./keys.js";
 import { compareLines, linesOf } from "./value.js";
@@ -11,7 +29,12 @@ const RENDER_MS = 100;
 const AROUND = 20; // changes shown on each side of a linked one
 
 // The kinds of change, by effect rather than action name. In v3, an expiry is a deletion.
-const kindsOf = (root) => ["set", "created", "deleted", ...(root === "v2" ? ["expired"] : [])];
+const kindsOf = (root) => [
+  "set",
+  "created",
+  "deleted",
+  ...(root === "v2" ? ["expired"] : []),
+];
 
 const keyOf = (row) => `${row.index} ${row.note ?? row.path}`;
 
@@ -25,7 +48,11 @@ function useChanges({ root, below, kinds, at }, present, back, count) {
     const render = () => {
       timer = null;
       total += fresh.length;
-      rows = fresh.reverse().concat(rows).sort((a, b) => b.index - a.index).slice(0, ROWS_MAX);
+      rows = fresh
+        .reverse()
+        .concat(rows)
+        .sort((a, b) => b.index - a.index)
+        .slice(0, ROWS_MAX);
       fresh = [];
       setLog({ rows, total });
     };
@@ -43,10 +70,22 @@ function useChanges({ root, below, kinds, at }, present, back, count) {
       }
       return undefined;
     };
-    const missed = (index) => add({ index, note: index > present ? "Changes may have been missed here" : "The member has discarded earlier changes" });
+    const missed = (index) =>
+      add({
+        index,
+        note:
+          index > present
+            ? "Changes may have been missed here"
+            : "The member has discarded earlier changes",
+      });
     const broken = (problem) => setLog({ rows, total, problem });
     render();
-    const stop = follow(root, below, { recursive: true, after: at ? at - AROUND : present - back }, { changes, missed, broken });
+    const stop = follow(
+      root,
+      below,
+      { recursive: true, after: at ? at - AROUND : present - back },
+      { changes, missed, broken },
+    );
     return () => {
       stop();
       clearTimeout(timer);
@@ -57,7 +96,10 @@ function useChanges({ root, below, kinds, at }, present, back, count) {
 
 const ROW = 25; // pixels, --row in the style sheet
 
-const exact = (ms) => format.when(ms).replace(/:..:..$/, (end) => `${end}.${String(ms % 1000).padStart(3, "0")}`);
+const exact = (ms) =>
+  format
+    .when(ms)
+    .replace(/:..:..$/, (end) => `${end}.${String(ms % 1000).padStart(3, "0")}`);
 
 const LETTERS = 200;
 const short = (text) => (text.length > LETTERS ? `${text.slice(0, LETTERS)}…` : text);
@@ -66,9 +108,12 @@ const wordsOf = (line) => line.map(([, word]) => word).join("");
 
 // Summarize a change in one line: the first differing lines, without a long common prefix.
 function difference({ old, new: now }) {
-  if (old == null || now == null || old === now || old.length + now.length > 20_000) return [null, short(now ?? old ?? "")];
+  if (old == null || now == null || old === now || old.length + now.length > 20_000)
+    return [null, short(now ?? old ?? "")];
   const lines = compareLines(...[old, now].map((text) => linesOf(text).map(wordsOf)));
-  const [before, after] = ["-", "+"].map((kind) => lines.find(([of]) => of === kind)?.[1].replace(/^ +|,$/g, "") ?? "");
+  const [before, after] = ["-", "+"].map(
+    (kind) => lines.find(([of]) => of === kind)?.[1].replace(/^ +|,$/g, "") ?? "",
+  );
   let same = 0;
   while (same < before.length && before[same] === after[same]) same += 1;
   const cut = same > 24 ? same - 8 : 0;
@@ -80,14 +125,17 @@ const differences = new WeakMap();
 function Value({ row }) {
   const { old, new: now, old_size: before, new_size: size, dir } = row;
   if (dir) return html`<span class="dim">directory</span>`;
-  if (now == null && size != null) return html`<span class="dim">${format.bytes(size)}</span>`;
-  if (now == null && old == null) return html`<span class="dim">${before == null ? "" : format.bytes(before)}</span>`;
+  if (now == null && size != null)
+    return html`<span class="dim">${format.bytes(size)}</span>`;
+  if (now == null && old == null)
+    return html`<span class="dim">${before == null ? "" : format.bytes(before)}</span>`;
   if (!differences.has(row)) differences.set(row, difference(row));
   const [was, is] = differences.get(row);
   return html`${was != null && html`<span class="old">${was}</span><span class="arrow">→</span>`}${is}`;
 }
 
-const cell = (look, content, title) => html`<span role="gridcell" class=${look} title=${title}>${content}</span>`;
+const cell = (look, content, title) =>
+  html`<span role="gridcell" class=${look} title=${title}>${content}</span>`;
 
 const cells = {
   one: (row) => [
@@ -108,23 +156,37 @@ const hasOmittedValue = ({ old, new: now, old_size: before, new_size: size }) =>
 function Details({ row, slots, measure }) {
   const place = useRef(null);
   useLayoutEffect(() => {
-    const sizes = new ResizeObserver(() => measure(Math.ceil(place.current.offsetHeight / ROW)));
+    const sizes = new ResizeObserver(() =>
+      measure(Math.ceil(place.current.offsetHeight / ROW)),
+    );
     sizes.observe(place.current);
     return () => sizes.disconnect();
   }, []);
   const { root, path, dir, old, new: now, old_size: before, new_size: size } = row;
-  const sizes = [before != null && `${format.bytes(before)} before`, size != null && `${format.bytes(size)} after`];
+  const sizes = [
+    before != null && `${format.bytes(before)} before`,
+    size != null && `${format.bytes(size)} after`,
+  ];
   return html`<div role="row" style=${{ height: `${slots * ROW}px` }}>
     <div class="more" role="gridcell" ref=${place}>
-      ${hasOmittedValue(row)
-        ? html`<p class="dim">Not shown: ${sizes.filter(Boolean).join(", ")}.</p>`
-        : !dir && html`<${Diff} old=${old} now=${now} />`}
+      ${
+        hasOmittedValue(row)
+          ? html`<p class="dim">Not shown: ${sizes.filter(Boolean).join(", ")}.</p>`
+          : !dir && html`<${Diff} old=${old} now=${now} />`
+      }
       <p class="on"><a href=${link.keys(root, path)}>Go to this key</a></p>
     </div>
   </div>`;
 }
 
-const namesOf = (root) => ["Received", root === "v3" ? "Revision" : "Index", "Change", "Key", "Value", "TTL"];
+const namesOf = (root) => [
+  "Received",
+  root === "v3" ? "Revision" : "Index",
+  "Change",
+  "Key",
+  "Value",
+  "TTL",
+];
 
 // Render the visible rows. Row `open` is followed by its details. `turn(row)` expands or collapses
 // a row.
@@ -151,8 +213,15 @@ function ChangeList({ root, rows, open, turn, ...on }) {
 
   const isOpen = (row) => row === open;
   const move = (step) => () =>
-    setCurrent(rows[current ? Math.max(0, Math.min(rows.length - 1, rows.indexOf(current) + step)) : first]);
-  const set = (wanted) => () => current && !current.note && isOpen(current) !== wanted && turn(current);
+    setCurrent(
+      rows[
+        current
+          ? Math.max(0, Math.min(rows.length - 1, rows.indexOf(current) + step))
+          : first
+      ],
+    );
+  const set = (wanted) => () =>
+    current && !current.note && isOpen(current) !== wanted && turn(current);
   const keys = {
     ArrowDown: move(1),
     ArrowUp: move(-1),
@@ -178,11 +247,12 @@ function ChangeList({ root, rows, open, turn, ...on }) {
         aria-rowindex=${first + number + 2}
         aria-level="1"
         aria-expanded=${row.note ? null : String(isOpen(row))}
-        onClick=${() => row.note || (setCurrent(row), turn(row))}
+        onClick=${() => row.note || ((setCurrent(row), turn(row)))}
       >
         ${cells[kind](row)}
       </div>`,
-      row === open && html`<${Details} key=${`${keyOf(row)} more`} row=${row} slots=${slots} measure=${measure} />`,
+      row === open &&
+        html`<${Details} key=${`${keyOf(row)} more`} row=${row} slots=${slots} measure=${measure} />`,
     ];
   };
   return html`<div
@@ -204,7 +274,10 @@ function ChangeList({ root, rows, open, turn, ...on }) {
 
 // "#/events?root=v3&below=a/&kinds=set,created&at=47997"; `at` is an index to show. Without
 // `root`, a `below` path is in v2, and the whole store is the user's `home` API.
-const readParams = (home, { below, root = below == null ? home : "v2", kinds = "", at }) => ({
+const readParams = (
+  home,
+  { below, root = below == null ? home : "v2", kinds = "", at },
+) => ({
   root,
   below: below ?? topOf(root),
   kinds: kinds.split(",").filter((kind) => kindsOf(root).includes(kind)),
@@ -229,7 +302,8 @@ function EventFilters({ params, roots, held, waiting, turn, earlier }) {
   const latest = useRef(null);
   latest.current = params;
   useLayoutEffect(() => () => clearTimeout(timer.current), [params.root]);
-  const show = (more) => go(address({ ...latest.current, at: null, ...more }), { replace: true });
+  const show = (more) =>
+    go(address({ ...latest.current, at: null, ...more }), { replace: true });
   const type = ({ target: { value } }) => {
     setText(value);
     clearTimeout(timer.current);
@@ -247,13 +321,15 @@ function EventFilters({ params, roots, held, waiting, turn, earlier }) {
       <${Icon} name="sieve" />
       <input value=${text} aria-label="Key or prefix" autocomplete="off" spellcheck=${false} onInput=${type} />
     </label>
-    ${roots.length > 1 &&
-    html`<nav class="choice" aria-label="API version">
+    ${
+      roots.length > 1 &&
+      html`<nav class="choice" aria-label="API version">
       ${roots.map((root) => {
         const here = root === params.root;
         return html`<a href=${address({ root, below: topOf(root), kinds: params.kinds })} aria-current=${here ? "true" : null}>${root}</a>`;
       })}
-    </nav>`}
+    </nav>`
+    }
     <fieldset class="kinds">
       <legend class="hidden-label">Event types</legend>
       ${all.map(
@@ -281,7 +357,9 @@ function Busiest({ root, rows }) {
     const directory = !note && parentOf(root, path);
     if (directory) counts.set(directory, (counts.get(directory) ?? 0) + 1);
   }
-  const busiest = Array.from(counts, ([path, count]) => ({ path, count })).sort((a, b) => b.count - a.count).slice(0, 5);
+  const busiest = Array.from(counts, ([path, count]) => ({ path, count }))
+    .sort((a, b) => b.count - a.count)
+    .slice(0, 5);
   if (!busiest.length) return null;
   const most = busiest[0].count;
   return html`<section>
@@ -384,7 +462,8 @@ function Events({ route, me, status }) {
   const held = Boolean(paused || away || open || at);
   // While held, keep showing the same rows. A new list replaces them regardless.
   const shown = useRef(latest);
-  if (!(held || pointed) || at || !latest.total || !shown.current.total) shown.current = latest;
+  if (!(held || pointed) || at || !latest.total || !shown.current.total)
+    shown.current = latest;
   const { rows, total } = shown.current;
 
   useEffect(() => setOpen(null), [...question, back]);
@@ -413,16 +492,26 @@ function Events({ route, me, status }) {
 
   const hasEarlier = !at && back < present && total < ROWS_MAX && !rows.at(-1)?.note;
   const earlier = hasEarlier && (() => (setPaused(false), setBack(back * 5)));
-  const list = { root, rows, open, turn, onPointerMove: point, onScroll: ({ target }) => setAway(target.scrollTop > ROW) };
+  const list = {
+    root,
+    rows,
+    open,
+    turn,
+    onPointerMove: point,
+    onScroll: ({ target }) => setAway(target.scrollTop > ROW),
+  };
   return html`<main class="screen" id="events" aria-label="Events">
     <div class="stream">
       <h1 class="hidden-label">Events</h1>
       <${EventFilters} params=${params} roots=${me.roots} held=${held} waiting=${latest.total - total} turn=${toggle} earlier=${earlier} />
       <${RateChart} rate=${rate} />
       <${ChangeList} ...${list} />
-      ${latest.problem
-        ? html`<${Problem} problem=${latest.problem} root=${root} user=${me.user} />`
-        : !rows.length && html`<p class="apart dim">No recent changes here. New changes appear as they happen.</p>`}
+      ${
+        latest.problem
+          ? html`<${Problem} problem=${latest.problem} root=${root} user=${me.user} />`
+          : !rows.length &&
+            html`<p class="apart dim">No recent changes here. New changes appear as they happen.</p>`
+      }
     </div>
     <${Aside} params=${params} rows=${rows} index=${rows[0]?.index ?? present} />
   </main>`;

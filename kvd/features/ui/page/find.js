@@ -12,7 +12,10 @@ const NAMES_MAX = 2_000_000;
 // needed, and kept until the field is cleared.
 function useSearch(root, text) {
   const [found, setFound] = useState(null);
-  const source = useMemo(() => ({ names: stores[root].names(), batches: [] }), [root, text === ""]);
+  const source = useMemo(
+    () => ({ names: stores[root].names(), batches: [] }),
+    [root, text === ""],
+  );
   useEffect(() => {
     if (text.length < 2) return undefined;
     let stopped = false;
@@ -20,16 +23,24 @@ function useSearch(root, text) {
       const wanted = text.toLowerCase();
       let [hits, searched] = [[], 0];
       for (let at = 0; ; at += 1) {
-        const { value: names = [], done } = await (source.batches[at] ??= source.names.next());
+        const { value: names = [], done } = await (source.batches[at] ??=
+          source.names.next());
         if (stopped) return;
         hits = hits.concat(names.filter((name) => name.toLowerCase().includes(wanted)));
         searched += names.length;
         const more = hits.length > HITS_MAX || searched >= NAMES_MAX;
-        setFound({ text, hits: hits.slice(0, HITS_MAX), searched, more, done: done || more });
+        setFound({
+          text,
+          hits: hits.slice(0, HITS_MAX),
+          searched,
+          more,
+          done: done || more,
+        });
         if (done || more) return;
       }
     };
-    const fail = ({ message }) => stopped || setFound({ text, hits: [], done: true, problem: message });
+    const fail = ({ message }) =>
+      stopped || setFound({ text, hits: [], done: true, problem: message });
     const timer = setTimeout(() => search().catch(fail), WAIT_MS);
     return () => {
       stopped = true;
@@ -55,14 +66,16 @@ export function Find({ root, roots }) {
   const field = useRef(null);
   const found = useSearch(root, text);
 
-  const exact = text.startsWith("/") || root === "v3" ? [{ path: text, exact: true }] : [];
+  const exact =
+    text.startsWith("/") || root === "v3" ? [{ path: text, exact: true }] : [];
   const matches = found?.hits ?? [];
   const hits = matches.filter((path) => path !== text).slice(0, HITS_SHOWN);
   const choices = text ? [...exact, ...hits.map((path) => ({ path }))] : [];
   // Enter opens the only match, so it waits until the search can tell. A second Enter does not wait.
   const isLiteral = text.length < 2 || text.endsWith("/") || matches.includes(text);
   const isDecided = moved !== null || isLiteral || found?.done || matches.length > 1;
-  const at = moved ?? (!isLiteral && found?.done && matches.length === 1 ? exact.length : 0);
+  const at =
+    moved ?? (!isLiteral && found?.done && matches.length === 1 ? exact.length : 0);
   const leave = () => {
     setOpen(false);
     setEntered(false);

@@ -3,7 +3,10 @@
 const whole = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 3 });
 const time = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
-const date = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "short" });
+const date = new Intl.DateTimeFormat("en-GB", {
+  dateStyle: "medium",
+  timeStyle: "short",
+});
 const day = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "long" });
 
 // How far the member's clock is ahead of the browser's.
@@ -21,7 +24,8 @@ export const format = {
   number: (value) => (value == null ? "" : whole.format(value)),
 
   // 1 entry, 2 entries
-  count: (value, one, more = one + "s") => `${whole.format(value)} ${value === 1 ? one : more}`,
+  count: (value, one, more = one + "s") =>
+    `${whole.format(value)} ${value === 1 ? one : more}`,
 
   bytes(value) {
     if (value == null) return "";
@@ -39,7 +43,9 @@ export const format = {
     const minutes = Math.floor(rounded / 60);
     if (minutes < 10 && rounded % 60) return `${minutes} min ${rounded % 60} s`;
     if (minutes < 90) return `${minutes} min`;
-    return minutes < 48 * 60 ? many(Math.round(minutes / 60), "hour") : many(Math.round(minutes / 1440), "day");
+    return minutes < 48 * 60
+      ? many(Math.round(minutes / 60), "hour")
+      : many(Math.round(minutes / 1440), "day");
   },
 
   // Format a timestamp in the browser's time zone: "20:21:07".
@@ -82,7 +88,8 @@ function decodeBytes(run) {
         // Try a shorter sequence, or a single byte.
       }
     }
-    if (!size) text += String.fromCharCode(0xdc00 + parseInt(run.slice(at + 1, at + 3), 16));
+    if (!size)
+      text += String.fromCharCode(0xdc00 + parseInt(run.slice(at + 1, at + 3), 16));
     at += size || 3;
   }
   return text;
@@ -116,6 +123,10 @@ export const link = {
 // A v3 directory ends in a slash, unlike a v2 directory. The v3 root is "".
 export const topOf = (root) => (root === "v3" ? "" : "/");
 export const parentOf = (root, path) =>
-  root === "v3" ? path.slice(0, path.slice(0, -1).lastIndexOf("/") + 1) : path.slice(0, path.lastIndexOf("/")) || "/";
+  root === "v3"
+    ? path.slice(0, path.slice(0, -1).lastIndexOf("/") + 1)
+    : path.slice(0, path.lastIndexOf("/")) || "/";
 export const childOf = (root, path, { name, dir }) =>
-  root === "v3" ? path + name + (dir ? "/" : "") : `${path === "/" ? "" : path}/${name}`;
+  root === "v3"
+    ? path + name + (dir ? "/" : "")
+    : `${path === "/" ? "" : path}/${name}`;

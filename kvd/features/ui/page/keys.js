@@ -1,11 +1,40 @@
 // The Keys screen: the tree, and the details of the open key or directory.
 import {
-  Copy, copy, Diff, encodeName, follow, format, go, html, Icon, link, parentOf, registerScreen, REPLAYED, stores, topOf,
-  useEffect, useKeys, useLayoutEffect, useNow, useRef, useState, useWindow, Value,
+  Copy,
+  copy,
+  Diff,
+  encodeName,
+  follow,
+  format,
+  go,
+  html,
+  Icon,
+  link,
+  parentOf,
+  registerScreen,
+  REPLAYED,
+  stores,
+  topOf,
+  useEffect,
+  useKeys,
+  useLayoutEffect,
+  useNow,
+  useRef,
+  useState,
+  useWindow,
+  Value,
 } from "./shell.js";
 import { arrayOf } from "./bytes.js";
 import { drafts, Editor, Remove } from "./edit.js";
-import { DEEP, isOutdated, KeyTree, lifetime, Tree, useLoading, useTree } from "./tree.js";
+import {
+  DEEP,
+  isOutdated,
+  KeyTree,
+  lifetime,
+  Tree,
+  useLoading,
+  useTree,
+} from "./tree.js";
 import { compareLines, describeValue, isJson, linesOf, VIEWS } from "./value.js";
 
 const ROW_PX = 29;
@@ -13,11 +42,13 @@ const PAUSE_MS = 250;
 const RETRY_MS = 3000;
 const HISTORY_MAX = 50;
 
-const textsOf = (value) => linesOf(value).map((line) => line.map(([, text]) => text).join(""));
+const textsOf = (value) =>
+  linesOf(value).map((line) => line.map(([, text]) => text).join(""));
 
 // The lines that a live update changed, which are highlighted briefly.
 function freshLines(old, now) {
-  if (old?.value == null || now.value == null || old.modified === now.modified) return null;
+  if (old?.value == null || now.value == null || old.modified === now.modified)
+    return null;
   const marked = new Set();
   let at = 0;
   for (const [kind] of compareLines(textsOf(old.value), textsOf(now.value))) {
@@ -35,35 +66,75 @@ function useEntry(root, path) {
   useLayoutEffect(() => {
     const store = stores[root];
     let now = { root, path };
-    let [quorum, loading, timer, unfollow, closed] = [false, Promise.resolve(), null, null, false];
+    let [quorum, loading, timer, unfollow, closed] = [
+      false,
+      Promise.resolve(),
+      null,
+      null,
+      false,
+    ];
     const update = (more) => closed || setState((now = { ...now, ...more }));
-    const later = (ms) => (timer ??= setTimeout(() => ((timer = null), reload.current()), ms));
+    const later = (ms) =>
+      (timer ??= setTimeout(() => ((timer = null), reload.current()), ms));
     const onChanges = (changes) => {
-      if (!store.history) update({ history: { changes: [...changes, ...(now.history?.changes ?? [])].slice(0, HISTORY_MAX) } });
+      if (!store.history)
+        update({
+          history: {
+            changes: [...changes, ...(now.history?.changes ?? [])].slice(
+              0,
+              HISTORY_MAX,
+            ),
+          },
+        });
       if (changes.at(-1).index > now.index) later(PAUSE_MS);
     };
     const load = async () => {
       if (closed) return;
       try {
-        const entry = { ...(await store.entry(path, { quorum })), root, at: Date.now(), quorum };
-        update({ entry, index: entry.index, problem: null, fresh: freshLines(now.entry, entry) });
+        const entry = {
+          ...(await store.entry(path, { quorum })),
+          root,
+          at: Date.now(),
+          quorum,
+        };
+        update({
+          entry,
+          index: entry.index,
+          problem: null,
+          fresh: freshLines(now.entry, entry),
+        });
       } catch (problem) {
         const isTemporary = !problem.status || problem.status >= 500;
         if (isTemporary && !closed) later(RETRY_MS);
         // Keep the last data while the member or the quorum is unavailable.
-        if (!isTemporary || !now.entry) update({ entry: null, problem, index: problem.data?.index });
+        if (!isTemporary || !now.entry)
+          update({ entry: null, problem, index: problem.data?.index });
         if (problem.code !== "not-found") return;
       }
       if (closed || now.entry?.dir || now.problem?.data.dir) return;
       const refresh = () => later(PAUSE_MS);
-      const options = { after: store.history ? now.index : now.index - REPLAYED, previous: false };
-      unfollow ??= follow(root, path, options, { changes: onChanges, missed: refresh, broken: refresh });
+      const options = {
+        after: store.history ? now.index : now.index - REPLAYED,
+        previous: false,
+      };
+      unfollow ??= follow(root, path, options, {
+        changes: onChanges,
+        missed: refresh,
+        broken: refresh,
+      });
       loadHistory();
     };
     let histories = Promise.resolve();
     const loadHistory = () => {
-      const extend = async () => closed || now.history?.index === now.index || update({ history: await store.history(path, now.index, now.history), unknown: false });
-      if (store.history) histories = histories.then(extend).catch(() => update({ unknown: true }));
+      const extend = async () =>
+        closed ||
+        now.history?.index === now.index ||
+        update({
+          history: await store.history(path, now.index, now.history),
+          unknown: false,
+        });
+      if (store.history)
+        histories = histories.then(extend).catch(() => update({ unknown: true }));
     };
     // After one quorum read, reloads use quorum reads too.
     reload.current = (options) => {
@@ -77,7 +148,10 @@ function useEntry(root, path) {
       clearTimeout(timer);
     };
   }, [root, path]);
-  return [state.root === root && state.path === path ? state : {}, (options) => reload.current(options)];
+  return [
+    state.root === root && state.path === path ? state : {},
+    (options) => reload.current(options),
+  ];
 }
 
 function Path({ root, path }) {
@@ -86,7 +160,10 @@ function Path({ root, path }) {
   if (root === "v2") parts.shift();
   if (!parts.at(-1)) parts.pop();
   const above = parts.slice(0, -1).map((name, at) => {
-    const to = root === "v3" ? parts.slice(0, at + 1).join("/") + "/" : "/" + parts.slice(0, at + 1).join("/");
+    const to =
+      root === "v3"
+        ? parts.slice(0, at + 1).join("/") + "/"
+        : "/" + parts.slice(0, at + 1).join("/");
     return [html`<a href=${link.keys(root, to)}>${name}</a>`, html`<span>/</span>`];
   });
   return html`<h1>
@@ -95,16 +172,29 @@ function Path({ root, path }) {
 }
 
 function Change({ change, restore }) {
-  const { index, action, version, old, new: now, old_size: before, new_size: after } = change;
+  const {
+    index,
+    action,
+    version,
+    old,
+    new: now,
+    old_size: before,
+    new_size: after,
+  } = change;
   const unseen = (value, size) => value == null && size != null;
   const ends = now == null && after == null;
   return html`<li>
     <span class="dim" title=${version && `Version ${version}`}>${format.number(index)}</span>
     <div>
       ${(ends || (old == null && before == null)) && html`<span class="dim">${action}</span>`}
-      ${unseen(old, before) || unseen(now, after)
-        ? html`<p>${[before, after].filter((size) => size != null).map(format.bytes).join(" → ")}</p>`
-        : html`<${Diff} old=${old} now=${now} max=${12} />`}
+      ${
+        unseen(old, before) || unseen(now, after)
+          ? html`<p>${[before, after]
+              .filter((size) => size != null)
+              .map(format.bytes)
+              .join(" → ")}</p>`
+          : html`<${Diff} old=${old} now=${now} max=${12} />`
+      }
       ${restore && now != null && html`<button class="button plain" onClick=${() => restore(now)}>Restore</button>`}
     </div>
   </li>`;
@@ -114,8 +204,14 @@ function Change({ change, restore }) {
 function Changes({ root, state: { history, unknown, entry }, restore }) {
   const changes = history?.changes ?? [];
   if (!entry && !changes.length) return null;
-  const scope = root === "v3" ? "since the last compaction" : `among the store's last ${REPLAYED} writes and later ones`;
-  const count = changes.length === HISTORY_MAX ? `The last ${HISTORY_MAX} changes` : `${format.count(changes.length, "change")} ${scope}`;
+  const scope =
+    root === "v3"
+      ? "since the last compaction"
+      : `among the store's last ${REPLAYED} writes and later ones`;
+  const count =
+    changes.length === HISTORY_MAX
+      ? `The last ${HISTORY_MAX} changes`
+      : `${format.count(changes.length, "change")} ${scope}`;
   return html`<div class="sheet-head">
       <h2>History</h2>
       <span class="dim">${unknown ? "Could not be loaded" : history || root === "v2" ? count : ""}</span>
@@ -128,7 +224,9 @@ function Changes({ root, state: { history, unknown, entry }, restore }) {
 function download({ path, binary }) {
   const anchor = document.createElement("a");
   // With another type, a browser could render the value as a page with the member's origin.
-  anchor.href = URL.createObjectURL(new Blob([arrayOf(binary)], { type: "application/octet-stream" }));
+  anchor.href = URL.createObjectURL(
+    new Blob([arrayOf(binary)], { type: "application/octet-stream" }),
+  );
   anchor.download = path.split("/").pop() || "value";
   anchor.click();
   setTimeout(() => URL.revokeObjectURL(anchor.href), 10_000);
@@ -168,20 +266,28 @@ function Entries({ tree, directory, path }) {
   const { children = [], next, root, match, problem } = directory;
   const count = children.length + (next ? 1 : 0);
   const [list, first, last] = useWindow(count, ROW_PX);
-  const shown = children.slice(first, last).map((entry, at) => ({ entry, at: first + at }));
+  const shown = children
+    .slice(first, last)
+    .map((entry, at) => ({ entry, at: first + at }));
   if (next && last === count) shown.push({ directory, next });
   const above = directory.path === path ? "" : directory.path.replace(/\/?$/, "/");
   useLoading(tree, shown, now);
   useEffect(() => {
     if (!directory.children) tree.load(directory);
   }, [directory]);
-  if (problem && !directory.children) return html`<p class="problem">${problem.message}</p>`;
+  if (problem && !directory.children)
+    return html`<p class="problem">${problem.message}</p>`;
   if (!directory.children) return html`<${Waiting} />`;
   if (!count) {
-    const hidden = root === "v2" && " Hidden keys (names that start with _) are not listed. Enter the full path to open one.";
+    const hidden =
+      root === "v2" &&
+      " Hidden keys (names that start with _) are not listed. Enter the full path to open one.";
     return html`<p class="dim empty">${match ? `No names contain “${match}”.` : "This directory is empty."}${hidden}</p>`;
   }
-  const space = { paddingTop: `${first * ROW_PX}px`, paddingBottom: `${(count - last) * ROW_PX}px` };
+  const space = {
+    paddingTop: `${first * ROW_PX}px`,
+    paddingBottom: `${(count - last) * ROW_PX}px`,
+  };
   const row = ({ entry, at }) =>
     entry
       ? html`<div role="row" key=${entry.path} aria-rowindex=${at + 2}>
@@ -202,22 +308,33 @@ function Entries({ tree, directory, path }) {
 
 // Describe a directory's size. In v3, this counts all nested keys.
 const inside = ({ root, count }) =>
-  count == null ? "" : root === "v3" ? format.count(count, "key") : format.count(count, "entry", "entries");
+  count == null
+    ? ""
+    : root === "v3"
+      ? format.count(count, "key")
+      : format.count(count, "entry", "entries");
 
 // List the paths that the user may read. `to` turns a path into a link.
 export function ReadablePaths({ user, root, to }) {
-  const parts = stores[root].readable().map(({ path, label }) => html` <a class="mono" href=${to(path)}>${label}</a>`);
+  const parts = stores[root]
+    .readable()
+    .map(({ path, label }) => html` <a class="mono" href=${to(path)}>${label}</a>`);
   return html`<p>${user || "The guest user"} ${parts.length ? ["can only read", parts] : "cannot read any keys here"}.</p>`;
 }
 
-export const Waiting = () => html`<div class="waiting" aria-hidden="true"><i /><i /><i /></div>`;
+export const Waiting = () =>
+  html`<div class="waiting" aria-hidden="true"><i /><i /><i /></div>`;
 
 const base = new URL("..", location.href).href;
 
 // Quote a shell argument. Pasted control characters could start another command.
 export function quoted(text) {
-  const escaped = text.replace(/[\\']/g, "\\$&").replace(/\p{C}/gu, (part) => encodeName(part).replaceAll("%", "\\x"));
-  const word = /^[\w@%+=:,./-]+$/.test(text) ? text : `${escaped === text ? "" : "$"}'${escaped}'`;
+  const escaped = text
+    .replace(/[\\']/g, "\\$&")
+    .replace(/\p{C}/gu, (part) => encodeName(part).replaceAll("%", "\\x"));
+  const word = /^[\w@%+=:,./-]+$/.test(text)
+    ? text
+    : `${escaped === text ? "" : "$"}'${escaped}'`;
   return text[0] === "-" ? `-- ${word}` : word;
 }
 
@@ -227,9 +344,13 @@ export function Command({ text }) {
 }
 
 function commands(root, path, dir) {
-  if (root === "v3") return [`kvctl get ${dir ? "--prefix --keys-only " : ""}${quoted(path)}`];
+  if (root === "v3")
+    return [`kvctl get ${dir ? "--prefix --keys-only " : ""}${quoted(path)}`];
   const address = base + `v2/keys${link.keys(root, path).slice("#/keys".length)}`;
-  return [`kvctl --api 2 ${dir ? "ls" : "get"} ${quoted(path)}`, `curl ${quoted(address)}`];
+  return [
+    `kvctl --api 2 ${dir ? "ls" : "get"} ${quoted(path)}`,
+    `curl ${quoted(address)}`,
+  ];
 }
 
 function About({ root, path, entry, me, status, reload }) {
@@ -256,9 +377,11 @@ function About({ root, path, entry, me, status, reload }) {
     <section>
       <h2>Read consistency</h2>
       <p class="dim">
-        ${entry.quorum && !lost ? "Linearizable" : "Serializable (local)"} read from ${me.member}, ${lost
-          ? `as of ${format.clock(status.health?.since ?? entry.at)}. The cluster has no quorum, so this may be stale.`
-          : `at ${point} ${format.number(entry.index)} (${format.clock(entry.at)}). ${entry.quorum ? "Confirmed by a quorum" : "It may be stale"}.`}
+        ${entry.quorum && !lost ? "Linearizable" : "Serializable (local)"} read from ${me.member}, ${
+          lost
+            ? `as of ${format.clock(status.health?.since ?? entry.at)}. The cluster has no quorum, so this may be stale.`
+            : `at ${point} ${format.number(entry.index)} (${format.clock(entry.at)}). ${entry.quorum ? "Confirmed by a quorum" : "It may be stale"}.`
+        }
       </p>
       ${!entry.quorum && !lost && html`<p class="tools"><button class="button" onClick=${() => reload({ quorum: true })}>Read with quorum</button></p>`}
     </section>
@@ -284,7 +407,10 @@ function Missing({ root, path, user, state, restore }) {
 }
 
 function describeLifetime({ root, modified, ttl, lease }) {
-  const end = ttl == null && !lease ? "Does not expire." : `Expires with its ${lease ? "lease" : "TTL"} unless renewed.`;
+  const end =
+    ttl == null && !lease
+      ? "Does not expire."
+      : `Expires with its ${lease ? "lease" : "TTL"} unless renewed.`;
   return `Modified at ${root === "v3" ? "revision" : "index"} ${format.number(modified)}. ${end}`;
 }
 
@@ -307,18 +433,33 @@ function Node({ tree, directory, root, path, state, reload, me, allowed }) {
     y: () => copy(path),
     ...(allowed && entry && !entry.dir && { e: () => setMode("edit") }),
   });
-  const restore = allowed && ((text) => (drafts.set(root + path, { base: entry ?? null, text }), setMode("edit")));
+  const restore =
+    allowed &&
+    ((text) => (
+      drafts.set(root + path, { base: entry ?? null, text }), setMode("edit")
+    ));
   const change = allowed && !mode && (entry || problem?.code === "not-found");
-  const tool = (name, text) => html`<button class="button" onClick=${() => setMode(name)}>${text}</button>`;
+  const tool = (name, text) =>
+    html`<button class="button" onClick=${() => setMode(name)}>${text}</button>`;
   const shared = { root, path, allowed, reload, done };
   let content = html`<${Waiting} />`;
-  if (mode === "edit") content = html`<${Editor} ...${shared} entry=${entry ?? null} />`;
-  else if (mode === "create") content = html`<${Editor} ...${shared} path=${entry?.dir && !path.endsWith("/") ? path + "/" : path} entry=${null} />`;
-  else if (problem) content = html`<${Missing} root=${root} path=${path} user=${me.user} state=${state} restore=${restore} />`;
-  else if (mode === "remove" && entry) content = html`<${Remove} ...${shared} entry=${entry} />`;
-  else if (entry?.dir && isTop && !entry.count) content = html`<${EmptyStore} root=${root} />`;
-  else if (entry?.dir) content = html`<${Entries} tree=${tree} directory=${directory} path=${path} />`;
-  else if (entry) content = [html`<${Content} entry=${entry} fresh=${fresh} />`, html`<${Changes} root=${root} state=${state} restore=${restore} />`];
+  if (mode === "edit")
+    content = html`<${Editor} ...${shared} entry=${entry ?? null} />`;
+  else if (mode === "create")
+    content = html`<${Editor} ...${shared} path=${entry?.dir && !path.endsWith("/") ? path + "/" : path} entry=${null} />`;
+  else if (problem)
+    content = html`<${Missing} root=${root} path=${path} user=${me.user} state=${state} restore=${restore} />`;
+  else if (mode === "remove" && entry)
+    content = html`<${Remove} ...${shared} entry=${entry} />`;
+  else if (entry?.dir && isTop && !entry.count)
+    content = html`<${EmptyStore} root=${root} />`;
+  else if (entry?.dir)
+    content = html`<${Entries} tree=${tree} directory=${directory} path=${path} />`;
+  else if (entry)
+    content = [
+      html`<${Content} entry=${entry} fresh=${fresh} />`,
+      html`<${Changes} root=${root} state=${state} restore=${restore} />`,
+    ];
   return html`<article class="node scroll">
     <header class="path">
       <${Path} root=${root} path=${path} />
@@ -331,10 +472,14 @@ function Node({ tree, directory, root, path, state, reload, me, allowed }) {
     </header>
     ${entry && html`<p class="note">${entry.dir ? inside(entry) + "." : describeLifetime(entry)}</p>`}
     ${isTop && me.hidden_keys_notice && html`<p class="note">${me.hidden_keys_notice}</p>`}
-    ${isTop && me.roots.length > 1 && html`<nav class="choice roots" aria-label="API version">
+    ${
+      isTop &&
+      me.roots.length > 1 &&
+      html`<nav class="choice roots" aria-label="API version">
       ${me.roots.map((name) => html`<a href=${link.keys(name, topOf(name))} aria-current=${name === root ? "true" : null}>${name}</a>`)}
       <span class="dim">v2 and v3 have separate key spaces.</span>
-    </nav>`}
+    </nav>`
+    }
     ${content}
   </article>`;
 }
@@ -352,7 +497,10 @@ function NameFilter({ tree, directory }) {
     return () => directory.match && tree.narrow(directory, "");
   }, [directory]);
   useEffect(() => {
-    const timer = setTimeout(() => text !== directory.match && tree.narrow(directory, text), PAUSE_MS);
+    const timer = setTimeout(
+      () => text !== directory.match && tree.narrow(directory, text),
+      PAUSE_MS,
+    );
     return () => clearTimeout(timer);
   }, [text]);
   const { root, path } = directory;
@@ -374,8 +522,13 @@ function Keys({ route, me, status, allowed }) {
   const { tree } = forest;
   useTree(tree);
   const [state, reload] = useEntry(root, path);
-  const isDirectory = state.entry?.dir ?? (path === topOf(root) || tree.directories.get(root + path)?.children);
-  const directory = path === topOf(root) ? tree.firstBranch(root) : tree.directory(root, isDirectory ? path : parentOf(root, path));
+  const isDirectory =
+    state.entry?.dir ??
+    (path === topOf(root) || tree.directories.get(root + path)?.children);
+  const directory =
+    path === topOf(root)
+      ? tree.firstBranch(root)
+      : tree.directory(root, isDirectory ? path : parentOf(root, path));
   useLayoutEffect(() => {
     tree.changed();
     tree.reveal(root, path);
@@ -383,13 +536,20 @@ function Keys({ route, me, status, allowed }) {
   // Reload the open directory periodically while the store changes.
   const newest = status?.[root === "v3" ? "revision" : "index"];
   useEffect(() => {
-    if (directory.loading || directory.match || !(Date.now() > directory.staleAt) || path.split("/").length > DEEP) return;
+    if (
+      directory.loading ||
+      directory.match ||
+      !(Date.now() > directory.staleAt) ||
+      path.split("/").length > DEEP
+    )
+      return;
     if (newest <= directory.index || directory.problem?.code === "forbidden") return;
     directory.staleAt = Infinity;
     const isListed = state.entry?.dir || state.problem?.data?.dir;
     Promise.resolve(isListed && reload()).then(() => tree.load(directory));
     if (path === topOf(root) && directory.path !== path) {
-      for (let at = directory.path; at !== path; ) tree.load(tree.directory(root, (at = parentOf(root, at))));
+      for (let at = directory.path; at !== path; )
+        tree.load(tree.directory(root, (at = parentOf(root, at))));
     }
   }, [status]);
   return html`<main class="screen" id="keys" aria-label="Keys">

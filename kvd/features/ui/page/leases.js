@@ -4,7 +4,17 @@
 // screen therefore scans the readable keys once, and then watches them.
 import { forEachLimited, sleep } from "./api.js";
 import { binaryOf, previewOf, textOf } from "./bytes.js";
-import { follow, format, html, link, registerScreen, useEffect, useNow, useRef, useState } from "./shell.js";
+import {
+  follow,
+  format,
+  html,
+  link,
+  registerScreen,
+  useEffect,
+  useNow,
+  useRef,
+  useState,
+} from "./shell.js";
 import { Table } from "./cluster.js";
 import { Waiting } from "./keys.js";
 import { isOutdated, lifetime } from "./tree.js";
@@ -28,12 +38,16 @@ function groupOf(name) {
 
 function lockOf(path, lease) {
   const slash = path.lastIndexOf("/");
-  return slash >= 0 && path.slice(slash + 1).replace(GROUP, "") === leaseId(lease) ? path.slice(0, slash) : null;
+  return slash >= 0 && path.slice(slash + 1).replace(GROUP, "") === leaseId(lease)
+    ? path.slice(0, slash)
+    : null;
 }
 
 // A contender holds the lock if all older keys belong to its group, and are fewer than its limit.
 function countHolders(queue) {
-  const first = queue.findIndex(({ prefix, limit }, older) => prefix !== queue[0].prefix || older >= limit);
+  const first = queue.findIndex(
+    ({ prefix, limit }, older) => prefix !== queue[0].prefix || older >= limit,
+  );
   return first < 0 ? queue.length : first;
 }
 
@@ -43,7 +57,11 @@ async function readLock(name) {
   try {
     // Read more keys until they include the first waiters.
     for (let limit = 1 + CONTENDERS_SHOWN; ; limit *= 8) {
-      const { kvs, count, more } = await range(prefixRange(path), { sort_target: "CREATE", sort_order: "ASCEND", limit });
+      const { kvs, count, more } = await range(prefixRange(path), {
+        sort_target: "CREATE",
+        sort_order: "ASCEND",
+        limit,
+      });
       const queue = kvs.map(({ key, lease, created, binary }) => ({
         key: textOf(key),
         lease: leaseId(lease ?? 0),
@@ -53,8 +71,12 @@ async function readLock(name) {
       }));
       const holding = countHolders(queue);
       if (more && queue.length < holding + CONTENDERS_SHOWN) continue;
-      const [holders, waiters] = [queue.slice(0, holding), queue.slice(holding)].map((part) => part.slice(0, CONTENDERS_SHOWN));
-      return count ? { name, holders, holding, waiters, waiting: count - holding } : null;
+      const [holders, waiters] = [queue.slice(0, holding), queue.slice(holding)].map(
+        (part) => part.slice(0, CONTENDERS_SHOWN),
+      );
+      return count
+        ? { name, holders, holding, waiters, waiting: count - holding }
+        : null;
     }
   } catch (error) {
     if (error.code !== "forbidden") throw error;
@@ -83,12 +105,20 @@ class LeaseIndex {
 
   get isDue() {
     const now = Date.now();
-    return this.changed || now - this.listedAt > REFRESH_MS || [...this.times.values()].some((times) => isOutdated(times, now));
+    return (
+      this.changed ||
+      now - this.listedAt > REFRESH_MS ||
+      [...this.times.values()].some((times) => isOutdated(times, now))
+    );
   }
 
   // Only the Lease service knows the leases that have no keys.
   async list() {
-    const { leases = [] } = await call("lease/leases", {}, { signal: AbortSignal.timeout(REFRESH_MS) }).catch(() => ({}));
+    const { leases = [] } = await call(
+      "lease/leases",
+      {},
+      { signal: AbortSignal.timeout(REFRESH_MS) },
+    ).catch(() => ({}));
     this.listed = leases.map(({ ID }) => ID);
   }
 
@@ -99,24 +129,47 @@ class LeaseIndex {
       if (mayList) await this.list();
     }
     const keys = new Map(this.listed.map((lease) => [lease, []]));
-    for (const [path, lease] of this.leaseOfKey) (keys.get(lease) ?? keys.set(lease, []).get(lease)).push(path);
+    for (const [path, lease] of this.leaseOfKey)
+      (keys.get(lease) ?? keys.set(lease, []).get(lease)).push(path);
     const names = new Set();
     const leases = [];
     for (const [lease, paths] of keys) {
       const id = leaseId(lease);
-      const found = id.includes(match) ? paths : paths.filter((path) => path.includes(match));
+      const found = id.includes(match)
+        ? paths
+        : paths.filter((path) => path.includes(match));
       for (const path of found) names.add(lockOf(path, lease));
-      if (found.length || id.includes(match)) leases.push({ lease, id, keys: found.slice(0, KEYS_SHOWN), count: paths.length });
+      if (found.length || id.includes(match))
+        leases.push({
+          lease,
+          id,
+          keys: found.slice(0, KEYS_SHOWN),
+          count: paths.length,
+        });
     }
     names.delete(null);
-    const [shown, locked] = [leases.slice(0, ROWS_MAX), [...names].sort().slice(0, ROWS_MAX)];
+    const [shown, locked] = [
+      leases.slice(0, ROWS_MAX),
+      [...names].sort().slice(0, ROWS_MAX),
+    ];
     const [locks, times] = [new Map(), new Map()];
     // A change removes the promise of its lock, even while that is being read.
-    for (const name of this.locks.keys()) if (!locked.includes(name)) this.locks.delete(name);
-    await forEachLimited(locked, async (name) => locks.set(name, await (this.locks.get(name) ?? this.locks.set(name, readLock(name)).get(name))));
+    for (const name of this.locks.keys())
+      if (!locked.includes(name)) this.locks.delete(name);
+    await forEachLimited(locked, async (name) =>
+      locks.set(
+        name,
+        await (this.locks.get(name) ?? this.locks.set(name, readLock(name)).get(name)),
+      ),
+    );
     await forEachLimited(shown, async ({ lease }) => {
       const known = this.times.get(lease);
-      times.set(lease, Date.now() - known?.at < REFRESH_MS && !isOutdated(known, Date.now()) ? known : await leaseTimes(lease));
+      times.set(
+        lease,
+        Date.now() - known?.at < REFRESH_MS && !isOutdated(known, Date.now())
+          ? known
+          : await leaseTimes(lease),
+      );
     });
     this.times = times;
     return {
@@ -141,34 +194,57 @@ function useLeases(match, me) {
       let [after, scanned, missed, matched] = [null, 0, false, null];
       for await (const batch of scan(closed.signal)) {
         after ??= batch.index;
-        for (const { key, lease } of batch.kvs) if (lease) index.record(textOf(key), lease);
+        for (const { key, lease } of batch.kvs)
+          if (lease) index.record(textOf(key), lease);
         setState(({ found }) => ({ found, scanned: (scanned += batch.kvs.length) }));
       }
-      const changes = (list) => list.forEach(({ path, lease }) => index.record(path, lease));
-      const stop = follow("v3", "", { recursive: true, after, previous: false }, { changes, missed: () => (missed = true) });
+      const changes = (list) =>
+        list.forEach(({ path, lease }) => index.record(path, lease));
+      const stop = follow(
+        "v3",
+        "",
+        { recursive: true, after, previous: false },
+        { changes, missed: () => (missed = true) },
+      );
       try {
         for (; !missed && !closed.signal.aborted; await sleep(TICK_MS)) {
           const isDue = index.isDue || matched !== wanted.current;
-          if (isDue && !document.hidden) setState({ found: await index.describe((matched = wanted.current), mayList) });
+          if (isDue && !document.hidden)
+            setState({
+              found: await index.describe((matched = wanted.current), mayList),
+            });
         }
       } finally {
         stop();
       }
     };
     const run = async () => {
-      while (!closed.signal.aborted) await show().catch((problem) => (setState({ problem }), sleep(REFRESH_MS)));
+      while (!closed.signal.aborted)
+        await show().catch((problem) => (setState({ problem }), sleep(REFRESH_MS)));
     };
     if (me.read.v3.length) run();
-    else setState({ problem: { message: me.user ? `${me.user} cannot read any v3 keys.` : "Sign in to see leases." } });
+    else
+      setState({
+        problem: {
+          message: me.user
+            ? `${me.user} cannot read any v3 keys.`
+            : "Sign in to see leases.",
+        },
+      });
     return () => closed.abort();
   }, []);
   return state;
 }
 
-const keyLink = (key, text = key) => html`<a class="mono" href=${link.keys("v3", key)}>${text}</a>`;
-const rest = (count) => count > 0 && html`<div class="dim">and ${format.number(count)} more</div>`;
-const roleOf = ({ prefix, limit }) => prefix && html`<span class="tag">${limit === Infinity ? "reader" : `limit ${format.number(limit)}`}</span> `;
-const contender = (one) => html`<div>${keyLink(one.key, one.lease)} ${roleOf(one)}<span class="dim">${one.value}</span></div>`;
+const keyLink = (key, text = key) =>
+  html`<a class="mono" href=${link.keys("v3", key)}>${text}</a>`;
+const rest = (count) =>
+  count > 0 && html`<div class="dim">and ${format.number(count)} more</div>`;
+const roleOf = ({ prefix, limit }) =>
+  prefix &&
+  html`<span class="tag">${limit === Infinity ? "reader" : `limit ${format.number(limit)}`}</span> `;
+const contender = (one) =>
+  html`<div>${keyLink(one.key, one.lease)} ${roleOf(one)}<span class="dim">${one.value}</span></div>`;
 
 const lockRow = ({ name, holders, holding, waiters, waiting }) => [
   keyLink(`${name}/`, name),
@@ -189,13 +265,17 @@ function Lists({ leases, locks, count, more }) {
   useNow();
   const none = html`<p class="dim">None.</p>`;
   return html`<h2>Locks, semaphores and elections</h2>
-    ${locks.length
-      ? html`<${Table} label="Locks" words=${3} names=${["Name", "Holders", "Next in line", "Waiters", "Fencing token"]} rows=${locks.map(lockRow)} />`
-      : none}
+    ${
+      locks.length
+        ? html`<${Table} label="Locks" words=${3} names=${["Name", "Holders", "Next in line", "Waiters", "Fencing token"]} rows=${locks.map(lockRow)} />`
+        : none
+    }
     <h2>Leases</h2>
-    ${leases.length
-      ? html`<${Table} label="Leases" words=${2} names=${["ID", "Keys", "Expires in", "Granted TTL"]} rows=${leases.map(leaseRow)} />`
-      : none}
+    ${
+      leases.length
+        ? html`<${Table} label="Leases" words=${2} names=${["ID", "Keys", "Expires in", "Granted TTL"]} rows=${leases.map(leaseRow)} />`
+        : none
+    }
     ${rest(count - leases.length)}
     ${more && html`<p class="note">There are too many locks to list them all.</p>`}`;
 }

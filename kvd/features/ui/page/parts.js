@@ -1,6 +1,13 @@
 // Preact with htm, and small components and hooks that all screens share.
 import { h, render } from "./vendor/preact.js";
-import { useCallback, useEffect, useLayoutEffect, useMemo, useRef, useState } from "./vendor/preact-hooks.js";
+import {
+  useCallback,
+  useEffect,
+  useLayoutEffect,
+  useMemo,
+  useRef,
+  useState,
+} from "./vendor/preact-hooks.js";
 import htm from "./vendor/htm.js";
 
 export { h, render };
@@ -60,10 +67,14 @@ export function useWindow(count, height, max = 60) {
     if (!scroller) return undefined;
     const look = () => {
       if (!list.current) return;
-      const above = scroller.getBoundingClientRect().top - list.current.getBoundingClientRect().top;
+      const above =
+        scroller.getBoundingClientRect().top - list.current.getBoundingClientRect().top;
       const visible = Math.ceil(scroller.clientHeight / height) + 1;
       const spare = Math.max(0, Math.min(10, Math.floor((max - visible) / 2)));
-      const from = Math.max(0, Math.min(Math.floor(above / height), count - visible) - spare);
+      const from = Math.max(
+        0,
+        Math.min(Math.floor(above / height), count - visible) - spare,
+      );
       const next = [from, visible + 2 * spare];
       setSeen((seen) => (seen[0] === next[0] && seen[1] === next[1] ? seen : next));
     };

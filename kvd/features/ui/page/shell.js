@@ -17,7 +17,8 @@ export function usePolled(name, params, key, delayMs = 0) {
     const controller = new AbortController();
     const load = async () => {
       try {
-        if (!document.hidden) setState({ found: await api(name, params, { signal: controller.signal }) });
+        if (!document.hidden)
+          setState({ found: await api(name, params, { signal: controller.signal }) });
       } catch (problem) {
         if (controller.signal.aborted) return;
         setState({ problem });

@@ -38,8 +38,14 @@ export function follow(root, path, { after, ...options }, on) {
       let problem = null;
       if (!document.hidden) {
         data();
-        const handlers = { data, changes: (list) => signal.aborted || on.changes(list), missed: (index) => on.missed?.(index) };
-        problem = await stores[root].watch(path, { ...options, cursor, signal }, handlers).catch((error) => error);
+        const handlers = {
+          data,
+          changes: (list) => signal.aborted || on.changes(list),
+          missed: (index) => on.missed?.(index),
+        };
+        problem = await stores[root]
+          .watch(path, { ...options, cursor, signal }, handlers)
+          .catch((error) => error);
       }
       if (problem?.status && !signal.aborted) on.broken?.(problem);
       clearTimeout(timer);
@@ -48,7 +54,11 @@ export function follow(root, path, { after, ...options }, on) {
       await sleep(problem?.status ? 5000 : 1000);
     }
   };
-  document.addEventListener("visibilitychange", () => document.hidden && attempt.abort(), { signal: stopped.signal });
+  document.addEventListener(
+    "visibilitychange",
+    () => document.hidden && attempt.abort(),
+    { signal: stopped.signal },
+  );
   run();
   return () => stopped.abort();
 }

@@ -1,6 +1,22 @@
 // The key tree: a cache of paginated directory listings, and its rows.
 import { forEachLimited } from "./api.js";
-import { childOf, format, go, html, Icon, link, parentOf, stores, topOf, useEffect, useKeys, useLayoutEffect, useNow, useState, useWindow } from "./shell.js";
+import {
+  childOf,
+  format,
+  go,
+  html,
+  Icon,
+  link,
+  parentOf,
+  stores,
+  topOf,
+  useEffect,
+  useKeys,
+  useLayoutEffect,
+  useNow,
+  useState,
+  useWindow,
+} from "./shell.js";
 import { leaseTimes } from "./v3.js";
 
 export const DEEP = 100; // A key may have half a million levels.
@@ -12,14 +28,17 @@ const ROW_PX = 25;
 export class KeyTree {
   constructor(roots) {
     this.directories = new Map();
-    this.tops = roots.map((root) => Object.assign(this.directory(root, topOf(root)), { name: root }));
+    this.tops = roots.map((root) =>
+      Object.assign(this.directory(root, topOf(root)), { name: root }),
+    );
     this.listeners = new Set();
     this.rows = [];
   }
 
   directory(root, path) {
     const id = root + path;
-    if (!this.directories.has(id)) this.directories.set(id, { root, path, dir: true, open: false, match: "" });
+    if (!this.directories.has(id))
+      this.directories.set(id, { root, path, dir: true, open: false, match: "" });
     return this.directories.get(id);
   }
 
@@ -58,16 +77,32 @@ export class KeyTree {
         if (match !== directory.match) return;
         const at = Date.now();
         const old = directory.children ?? [];
-        const unchanged = new Map(old.filter(({ modified }) => modified).map((entry) => [entry.sort, entry]));
+        const unchanged = new Map(
+          old.filter(({ modified }) => modified).map((entry) => [entry.sort, entry]),
+        );
         const loaded = page.children.map((child) => {
           const full = childOf(root, path, child);
           const known = unchanged.get(child.sort);
           if (known && known.modified === child.modified) return known;
-          return Object.assign(child.dir ? this.directory(root, full) : {}, child, { root, path: full, at, detailed: false });
+          return Object.assign(child.dir ? this.directory(root, full) : {}, child, {
+            root,
+            path: full,
+            at,
+            detailed: false,
+          });
         });
         const behind = page.next ? old.filter(({ sort }) => sort >= page.next) : [];
-        const children = [...old.filter(({ sort }) => sort < start), ...loaded, ...behind];
-        Object.assign(directory, { children, next: behind.length ? directory.next : page.next, index: page.index, problem: null });
+        const children = [
+          ...old.filter(({ sort }) => sort < start),
+          ...loaded,
+          ...behind,
+        ];
+        Object.assign(directory, {
+          children,
+          next: behind.length ? directory.next : page.next,
+          index: page.index,
+          problem: null,
+        });
         if (!match && root === "v2") directory.count = children.length;
       } catch (problem) {
         Object.assign(directory, { problem, next: null });
@@ -85,11 +120,15 @@ export class KeyTree {
   // Fetch the counts and values of visible entries. v3 cannot limit a response's size, so a listing
   // has only names.
   async loadDetails(entries) {
-    const wanted = entries.filter(({ root, detailed }) => stores[root].details && !detailed).slice(0, 12);
+    const wanted = entries
+      .filter(({ root, detailed }) => stores[root].details && !detailed)
+      .slice(0, 12);
     if (this.detailing || !wanted.length) return;
     this.detailing = true;
     await forEachLimited(wanted, async (entry) => {
-      Object.assign(entry, await stores[entry.root].details(entry).catch(() => ({})), { detailed: true });
+      Object.assign(entry, await stores[entry.root].details(entry).catch(() => ({})), {
+        detailed: true,
+      });
     });
     this.detailing = false;
     this.changed();
@@ -103,7 +142,13 @@ export class KeyTree {
   // The first directory below the top that offers more than one subdirectory.
   firstBranch(root) {
     let directory = this.directory(root, topOf(root));
-    while (!directory.match && !directory.next && directory.children?.length === 1 && directory.children[0].open) [directory] = directory.children;
+    while (
+      !directory.match &&
+      !directory.next &&
+      directory.children?.length === 1 &&
+      directory.children[0].open
+    )
+      [directory] = directory.children;
     return directory;
   }
 
@@ -114,10 +159,13 @@ export class KeyTree {
     for (const directory of queue) {
       if (!directory.children) await this.load(directory);
       const { children = [], root } = directory;
-      const isOnly = directory === top || this.directory(root, parentOf(root, directory.path)).children?.length === 1;
+      const isOnly =
+        directory === top ||
+        this.directory(root, parentOf(root, directory.path)).children?.length === 1;
       if (!isOnly && this.rows.length + children.length > UNFOLDED_ROWS) continue;
       this.toggle(directory, true);
-      const inner = root === "v3" || children.length === 1 ? children.filter(({ dir }) => dir) : [];
+      const inner =
+        root === "v3" || children.length === 1 ? children.filter(({ dir }) => dir) : [];
       queue.push(...inner.slice(0, UNFOLDED_ROWS - queue.length));
     }
   }
@@ -138,7 +186,8 @@ export class KeyTree {
       const directory = this.directory(root, at);
       await this.toggle(directory, true);
       const next = above[level + 1] ?? path;
-      const isThere = () => directory.next || directory.children?.some((entry) => entry.path === next);
+      const isThere = () =>
+        directory.next || directory.children?.some((entry) => entry.path === next);
       if (!directory.problem && !isThere()) await this.load(directory);
       if (!isThere()) return;
     }
@@ -168,17 +217,21 @@ export function useTree(tree) {
 
 const remaining = ({ ttl, at }, now) => ttl - (now - at) / 1000;
 export const lifetime = (entry, now) =>
-  entry.ttl == null ? "" : format.duration(Math.max(0, Math.round(remaining(entry, now))));
+  entry.ttl == null
+    ? ""
+    : format.duration(Math.max(0, Math.round(remaining(entry, now))));
 
 // No watch reports a renewal, so a countdown is trusted only for a quarter of its time.
-export const isOutdated = ({ ttl, at }, now) => ttl != null && (now - at) / 1000 > Math.max(1, ttl / 4);
+export const isOutdated = ({ ttl, at }, now) =>
+  ttl != null && (now - at) / 1000 > Math.max(1, ttl / 4);
 
 // Load the rows that become visible, and keep their TTLs current.
 export function useLoading(tree, rows, now) {
   useEffect(() => {
     for (const row of rows) {
       // Effects run late, so the page that this row stands for may have arrived already.
-      if (row.directory) row.next === row.directory.next && tree.load(row.directory, row.next);
+      if (row.directory)
+        row.next === row.directory.next && tree.load(row.directory, row.next);
       else if (isOutdated(row.entry, now)) tree.refresh(row.entry);
     }
     tree.loadDetails(rows.map(({ entry }) => entry).filter(Boolean));
@@ -221,9 +274,12 @@ export function Tree({ tree, route }) {
   const { rows } = tree;
   const [list, first, last] = useWindow(rows.length, ROW_PX);
   const [cursor, setCursor] = useState(null);
-  const same = (entry, other) => entry?.root === other?.root && entry?.path === other?.path;
+  const same = (entry, other) =>
+    entry?.root === other?.root && entry?.path === other?.path;
   const isHere = ({ entry }) => same(entry, route);
-  const at = cursor ? rows.findIndex(({ entry }) => same(entry, cursor) && entry.dir === cursor.dir) : -1;
+  const at = cursor
+    ? rows.findIndex(({ entry }) => same(entry, cursor) && entry.dir === cursor.dir)
+    : -1;
   const shown = rows.slice(first, last);
   useLoading(tree, shown, now);
 
@@ -252,19 +308,27 @@ export function Tree({ tree, route }) {
   const enter = ({ root, path }) => go(link.keys(root, path));
   const click = (entry) => (event) => {
     const twist = event.target.closest(".twist");
-    if (entry.dir) tree.toggle(entry, twist || (entry.root === route.root && entry.path === route.path) ? !entry.open : true);
+    if (entry.dir)
+      tree.toggle(
+        entry,
+        twist || (entry.root === route.root && entry.path === route.path)
+          ? !entry.open
+          : true,
+      );
     if (!twist) enter(entry);
   };
   const press = (event) => {
     const { entry, level } = rows[at] ?? {};
-    const above = () => rows.findLastIndex((row, index) => index < at && row.level < level);
+    const above = () =>
+      rows.findLastIndex((row, index) => index < at && row.level < level);
     const actions = {
       ArrowDown: () => move(at + 1),
       ArrowUp: () => move(at - 1),
       Home: () => move(0),
       End: () => move(rows.length - 1),
       ArrowRight: () => entry?.dir && (entry.open ? move(at + 1) : tree.toggle(entry)),
-      ArrowLeft: () => (entry?.open ? tree.toggle(entry) : above() >= 0 && move(above())),
+      ArrowLeft: () =>
+        entry?.open ? tree.toggle(entry) : above() >= 0 && move(above()),
       Enter: () => entry && enter(entry),
     };
     if (!actions[event.key] || event.altKey || event.ctrlKey || event.metaKey) return;
@@ -273,7 +337,10 @@ export function Tree({ tree, route }) {
   };
   useKeys({ j: () => move(at + 1), k: () => move(Math.max(0, at - 1)) });
 
-  const space = { paddingTop: `${first * ROW_PX}px`, paddingBottom: `${(rows.length - last) * ROW_PX + 10}px` };
+  const space = {
+    paddingTop: `${first * ROW_PX}px`,
+    paddingBottom: `${(rows.length - last) * ROW_PX + 10}px`,
+  };
   return html`<div class="scroll">
     <ul
       role="tree"

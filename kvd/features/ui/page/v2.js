@@ -1,21 +1,47 @@
 // The v2 store, through /v2/keys. See stores.js for the interface.
-import { ApiError, basicAuthorization, forbidden, HEARTBEATS, readLines, requestPublic, session } from "./api.js";
+import {
+  ApiError,
+  basicAuthorization,
+  forbidden,
+  HEARTBEATS,
+  readLines,
+  requestPublic,
+  session,
+} from "./api.js";
 import { binaryOf, changeOf, describeBinary, previewOf } from "./bytes.js";
 import { encodePath, format, query } from "./format.js";
 
 const RESPONSE_MAX = 64_000_000;
 const REUSE_MS = 1000;
-const CODES = { 100: "not-found", 101: "conflict", 104: "not-found", 105: "conflict", 110: "forbidden", 401: "compacted" };
+const CODES = {
+  100: "not-found",
+  101: "conflict",
+  104: "not-found",
+  105: "conflict",
+  110: "forbidden",
+  401: "compacted",
+};
 
 // Throws ApiError unless the request succeeds.
 export async function send(path, params, { headers, ...options } = {}) {
   // The password of a user who exists only in v3 would be rejected, where a guest has access.
   const authorization = session.me.v2_login && basicAuthorization();
-  const response = await requestPublic(`v2/keys${encodePath(path)}?${query(params)}`, { headers: { ...authorization, ...headers }, ...options });
+  const response = await requestPublic(`v2/keys${encodePath(path)}?${query(params)}`, {
+    headers: { ...authorization, ...headers },
+    ...options,
+  });
   if (response.ok) return response;
   const data = await response.json().catch(() => ({}));
-  const text = [data.message ?? `The member returned HTTP status ${response.status}`, data.cause].filter(Boolean).join(": ");
-  throw new ApiError(response.status, CODES[data.errorCode] ?? "refused", text, { ...data, root: "v2" });
+  const text = [
+    data.message ?? `The member returned HTTP status ${response.status}`,
+    data.cause,
+  ]
+    .filter(Boolean)
+    .join(": ");
+  throw new ApiError(response.status, CODES[data.errorCode] ?? "refused", text, {
+    ...data,
+    root: "v2",
+  });
 }
 
 const indexOf = (response) => Number(response.headers.get("X-Etcd-Index"));
@@ -23,7 +49,10 @@ const withSlash = (path) => (path.endsWith("/") ? path : `${path}/`);
 
 // The spelling of a path that the user's patterns match, if any. "/a/*" matches "/a/" but not "/a".
 function permitted(path, recursive) {
-  const matches = (text) => (pattern) => (pattern.endsWith("*") ? text.startsWith(pattern.slice(0, -1)) : !recursive && text === pattern);
+  const matches = (text) => (pattern) =>
+    pattern.endsWith("*")
+      ? text.startsWith(pattern.slice(0, -1))
+      : !recursive && text === pattern;
   return [path, withSlash(path)].find((text) => session.me.read.v2.some(matches(text)));
 }
 
@@ -33,9 +62,15 @@ async function get(path, params) {
   let size = 0;
   const count = (more) => {
     size += more;
-    if (size > RESPONSE_MAX) throw new ApiError(413, "refused", `The listing is larger than ${format.bytes(RESPONSE_MAX)}. Open a key by its path.`);
+    if (size > RESPONSE_MAX)
+      throw new ApiError(
+        413,
+        "refused",
+        `The listing is larger than ${format.bytes(RESPONSE_MAX)}. Open a key by its path.`,
+      );
   };
-  for await (const { node } of readLines(response, count)) return { node, index: indexOf(response) };
+  for await (const { node } of readLines(response, count))
+    return { node, index: indexOf(response) };
   throw new ApiError(0, "no-response", "The member is not responding.");
 }
 
@@ -47,22 +82,35 @@ async function read(path, params) {
   const nodes = new Map();
   for (const pattern of session.me.read.v2.filter((text) => text.startsWith(above))) {
     const [, name, slash] = /^([^/]*?)(\/|\*?$)/.exec(pattern.slice(above.length));
-    if (name && !nodes.get(name)?.dir) nodes.set(name, { key: above + name, dir: slash === "/" });
+    if (name && !nodes.get(name)?.dir)
+      nodes.set(name, { key: above + name, dir: slash === "/" });
   }
   if (!nodes.size) throw forbidden("v2", path);
-  return { node: { dir: true, nodes: [...nodes.values()] }, index: session.status?.index ?? session.me.index };
+  return {
+    node: { dir: true, nodes: [...nodes.values()] },
+    index: session.status?.index ?? session.me.index,
+  };
 }
 
 // The directory that `entry` has just read, which the tree is about to list.
 let latest = {};
 
 async function list(path, { match }) {
-  const { node, index } = latest.path === path && Date.now() - latest.at < REUSE_MS ? latest : await read(path, {});
+  const { node, index } =
+    latest.path === path && Date.now() - latest.at < REUSE_MS
+      ? latest
+      : await read(path, {});
   latest = {};
   const children = (node.nodes ?? [])
     .map(({ key, dir = false, value, ttl }) => {
       const name = key.slice(key.lastIndexOf("/") + 1);
-      return { name, sort: name, dir, ttl, ...(value != null && previewOf(binaryOf(value))) };
+      return {
+        name,
+        sort: name,
+        dir,
+        ttl,
+        ...(value != null && previewOf(binaryOf(value))),
+      };
     })
     .filter(({ name }) => name.toLowerCase().includes(match.toLowerCase()))
     .sort((a, b) => (a.sort < b.sort ? -1 : 1));
@@ -71,7 +119,14 @@ async function list(path, { match }) {
 
 async function entry(path, { quorum }) {
   const { node, index } = await read(path, { quorum });
-  const { dir, nodes = [], value = "", ttl, createdIndex: created, modifiedIndex: modified } = node;
+  const {
+    dir,
+    nodes = [],
+    value = "",
+    ttl,
+    createdIndex: created,
+    modifiedIndex: modified,
+  } = node;
   const facts = { path, index, ttl, created, modified };
   if (dir) {
     latest = { path, node, index, at: Date.now() };
@@ -82,14 +137,24 @@ async function entry(path, { quorum }) {
   return { ...facts, ...describeBinary(binaryOf(value)) };
 }
 
-const readable = () => session.me.read.v2.map((label) => ({ label, path: label.replace(/\/?\*$/, "") || "/" }));
+const readable = () =>
+  session.me.read.v2.map((label) => ({
+    label,
+    path: label.replace(/\/?\*$/, "") || "/",
+  }));
 
 async function* names() {
   const paths = readable().map(({ path }) => path);
-  const isNested = (path) => paths.some((other) => other !== path && path.startsWith(withSlash(other)) && permitted(other, true));
+  const isNested = (path) =>
+    paths.some(
+      (other) =>
+        other !== path && path.startsWith(withSlash(other)) && permitted(other, true),
+    );
   for (const path of new Set(paths.filter((each) => !isNested(each)))) {
     const subtree = permitted(path, true);
-    const { node } = await get(subtree ?? permitted(path), { recursive: Boolean(subtree) }).catch((error) => {
+    const { node } = await get(subtree ?? permitted(path), {
+      recursive: Boolean(subtree),
+    }).catch((error) => {
       if (error.code !== "not-found") throw error;
       return { node: {} };
     });
@@ -100,18 +165,41 @@ async function* names() {
 }
 
 function eventChange({ action, node, prevNode }) {
-  const kind = action === "expire" ? "expired" : /delete/i.test(action) ? "deleted" : prevNode ? "set" : "created";
-  const [old, now] = [prevNode?.value, node.value].map((value) => value && binaryOf(value));
+  const kind =
+    action === "expire"
+      ? "expired"
+      : /delete/i.test(action)
+        ? "deleted"
+        : prevNode
+          ? "set"
+          : "created";
+  const [old, now] = [prevNode?.value, node.value].map(
+    (value) => value && binaryOf(value),
+  );
   const change = changeOf(old, now);
   // As in `entry`, a value that may have lost bytes must not be restored.
   if (change.new?.includes("\ufffd")) change.new = undefined;
-  return { root: "v2", path: node.key, index: node.modifiedIndex, action, kind, dir: node.dir, ttl: node.ttl, ...change };
+  return {
+    root: "v2",
+    path: node.key,
+    index: node.modifiedIndex,
+    action,
+    kind,
+    dir: node.dir,
+    ttl: node.ttl,
+    ...change,
+  };
 }
 
 // Return the first change after `after`, or null if there has been none yet.
 async function replay(path, params, after, signal) {
-  const response = await send(path, { ...params, waitIndex: after + 1 }, { signal, headers: HEARTBEATS });
-  if (response.headers.has("Kvd-Waiting")) return response.body.cancel().then(() => null);
+  const response = await send(
+    path,
+    { ...params, waitIndex: after + 1 },
+    { signal, headers: HEARTBEATS },
+  );
+  if (response.headers.has("Kvd-Waiting"))
+    return response.body.cancel().then(() => null);
   for await (const event of readLines(response)) return eventChange(event);
   throw new ApiError(0, "no-response", "The member is not responding.");
 }
@@ -121,7 +209,11 @@ async function watch(path, { recursive, cursor, signal }, on) {
   const spelling = permitted(path, recursive) ?? permitted(path);
   if (!spelling) throw forbidden("v2", path);
   const params = { wait: true, recursive: Boolean(recursive && permitted(path, true)) };
-  const live = await send(spelling, { ...params, stream: true }, { signal, headers: HEARTBEATS });
+  const live = await send(
+    spelling,
+    { ...params, stream: true },
+    { signal, headers: HEARTBEATS },
+  );
   const deliver = (change) => {
     cursor.after = change.index;
     on.changes([change]);

@@ -2,7 +2,17 @@
 //
 // Keys are "binary strings" here, with one character per byte, which sort like the store. A range
 // is [start, end], with an `end` of null for no limit.
-import { ApiError, basicAuthorization, credentials, forbidden, HEARTBEATS, promptSignIn, readLines, requestPublic, session } from "./api.js";
+import {
+  ApiError,
+  basicAuthorization,
+  credentials,
+  forbidden,
+  HEARTBEATS,
+  promptSignIn,
+  readLines,
+  requestPublic,
+  session,
+} from "./api.js";
 import { binaryOf, changeOf, describeBinary, previewOf, textOf } from "./bytes.js";
 
 const PAGE = 200;
@@ -27,7 +37,9 @@ async function token(rejected) {
   }
   if (!user || !session.me.v3_login) return undefined;
   if (known && known !== rejected) return known;
-  login ??= post("auth/authenticate", JSON.stringify({ name: user, password }), { anonymous: true })
+  login ??= post("auth/authenticate", JSON.stringify({ name: user, password }), {
+    anonymous: true,
+  })
     .then((response) => response.json())
     .finally(() => (login = null));
   const { token: fresh } = await login;
@@ -36,48 +48,105 @@ async function token(rejected) {
 }
 
 function errorOf(status, data) {
-  const { code, grpc_code: streamCode, message } = typeof data.error === "object" ? data.error : data;
-  const name = { [OUT_OF_RANGE]: "compacted", [PERMISSION_DENIED]: "forbidden", [UNAUTHENTICATED]: "token" }[code ?? streamCode];
-  return new ApiError(status, name ?? "refused", message ?? `The member returned HTTP status ${status}.`, { root: "v3" });
+  const {
+    code,
+    grpc_code: streamCode,
+    message,
+  } = typeof data.error === "object" ? data.error : data;
+  const name = {
+    [OUT_OF_RANGE]: "compacted",
+    [PERMISSION_DENIED]: "forbidden",
+    [UNAUTHENTICATED]: "token",
+  }[code ?? streamCode];
+  return new ApiError(
+    status,
+    name ?? "refused",
+    message ?? `The member returned HTTP status ${status}.`,
+    { root: "v3" },
+  );
 }
 
 async function post(method, body, { signal, headers, anonymous, rejected } = {}) {
   const used = anonymous ? undefined : await token(rejected);
   // The password is for a Basic guard, if there is one. The member prefers the token.
-  const identity = session.me.v3_login && { ...basicAuthorization(), ...(used && { "Grpc-Metadata-Token": used }) };
-  const response = await requestPublic(`v3/${method}`, { method: "POST", body, signal, headers: { ...headers, ...identity } });
+  const identity = session.me.v3_login && {
+    ...basicAuthorization(),
+    ...(used && { "Grpc-Metadata-Token": used }),
+  };
+  const response = await requestPublic(`v3/${method}`, {
+    method: "POST",
+    body,
+    signal,
+    headers: { ...headers, ...identity },
+  });
   if (response.ok) return response;
   const error = errorOf(response.status, await response.json().catch(() => ({})));
   // Tokens expire, and a member forgets them when it restarts.
-  const isStale = error.code === "token" || error.message.includes("revision of auth store is old");
-  if (isStale && used && !rejected) return post(method, body, { signal, headers, rejected: used });
+  const isStale =
+    error.code === "token" || error.message.includes("revision of auth store is old");
+  if (isStale && used && !rejected)
+    return post(method, body, { signal, headers, rejected: used });
   throw error;
 }
 
-export const call = async (method, message, options) => (await post(method, JSON.stringify(message), options)).json();
+export const call = async (method, message, options) =>
+  (await post(method, JSON.stringify(message), options)).json();
 
 export function prefixRange(prefix) {
   let length = prefix.length;
   while (prefix[length - 1] === "\xff") length -= 1;
-  return [prefix, length ? prefix.slice(0, length - 1) + String.fromCharCode(prefix.charCodeAt(length - 1) + 1) : null];
+  return [
+    prefix,
+    length
+      ? prefix.slice(0, length - 1) +
+        String.fromCharCode(prefix.charCodeAt(length - 1) + 1)
+      : null,
+  ];
 }
 const keyRange = (key) => [key, key + "\0"];
-export const rangeFields = ([start, end]) => ({ key: btoa(start || "\0"), range_end: btoa(end ?? "\0") });
+export const rangeFields = ([start, end]) => ({
+  key: btoa(start || "\0"),
+  range_end: btoa(end ?? "\0"),
+});
 
 // The parts of a range that the user may read. The API rejects a request that includes others.
 function readableParts([start, end]) {
   return session.me.read.v3
-    .map(([from, to]) => [from > start ? from : start, to === null || (end !== null && end < to) ? end : to])
+    .map(([from, to]) => [
+      from > start ? from : start,
+      to === null || (end !== null && end < to) ? end : to,
+    ])
     .filter(([from, to]) => to === null || from < to);
 }
 
 // Read a range from the member's own copy, which works without a quorum.
 export async function range(keys, options, signal) {
-  const { header, kvs = [], more, count } = await call("kv/range", { ...rangeFields(keys), serializable: true, ...options }, { signal });
-  return { index: Number(header.revision), kvs: kvs.map(decode), more, count: Number(count ?? 0) };
+  const {
+    header,
+    kvs = [],
+    more,
+    count,
+  } = await call(
+    "kv/range",
+    { ...rangeFields(keys), serializable: true, ...options },
+    { signal },
+  );
+  return {
+    index: Number(header.revision),
+    kvs: kvs.map(decode),
+    more,
+    count: Number(count ?? 0),
+  };
 }
 
-const decode = ({ key, value, create_revision: created, mod_revision: modified, version, lease }) => ({
+const decode = ({
+  key,
+  value,
+  create_revision: created,
+  mod_revision: modified,
+  version,
+  lease,
+}) => ({
   key: atob(key),
   binary: atob(value ?? ""),
   created: Number(created ?? 0),
@@ -90,7 +159,11 @@ const decode = ({ key, value, create_revision: created, mod_revision: modified, 
 export async function* scan(signal) {
   for (let [start, end] of readableParts(["", null])) {
     for (let more = true; more; ) {
-      const batch = await range([start, end], { keys_only: true, limit: SCAN_KEYS }, signal);
+      const batch = await range(
+        [start, end],
+        { keys_only: true, limit: SCAN_KEYS },
+        signal,
+      );
       yield batch;
       more = batch.more;
       if (more) start = batch.kvs.at(-1).key + "\0";
@@ -108,7 +181,10 @@ async function list(path, { start, match }) {
   for (let requests = 0; requests < REQUESTS_PER_PAGE; requests += 1) {
     const [part] = readableParts([next, end]);
     if (!part) return { children, next: null, index };
-    const batch = await range(part, { keys_only: true, limit: match ? SCAN_KEYS : PAGE + 1 });
+    const batch = await range(part, {
+      keys_only: true,
+      limit: match ? SCAN_KEYS : PAGE + 1,
+    });
     index ||= batch.index;
     for (const { key, modified } of batch.kvs) {
       if (key < next) continue;
@@ -117,7 +193,8 @@ async function list(path, { start, match }) {
       const dir = slash >= 0;
       const sort = dir ? key.slice(0, slash + 1) : key;
       const name = textOf(key.slice(prefix.length, dir ? slash : undefined));
-      if (name.toLowerCase().includes(match.toLowerCase())) children.push({ name, dir, sort, ...(!dir && { modified }) });
+      if (name.toLowerCase().includes(match.toLowerCase()))
+        children.push({ name, dir, sort, ...(!dir && { modified }) });
       [, next] = dir ? prefixRange(sort) : keyRange(key);
     }
     if (batch.more) continue;
@@ -142,27 +219,57 @@ export const leaseId = (lease) => BigInt(lease).toString(16);
 // Only the leader knows a lease's remaining time. It is left out if that takes long.
 export async function leaseTimes(lease) {
   if (session.status && !session.status.leader) return {};
-  const times = await call("lease/timetolive", { ID: lease }, { signal: AbortSignal.timeout(2000) }).catch(() => null);
-  return times ? { ttl: Math.max(0, Number(times.TTL ?? 0)), granted: Number(times.grantedTTL ?? 0), at: Date.now() } : {};
+  const times = await call(
+    "lease/timetolive",
+    { ID: lease },
+    { signal: AbortSignal.timeout(2000) },
+  ).catch(() => null);
+  return times
+    ? {
+        ttl: Math.max(0, Number(times.TTL ?? 0)),
+        granted: Number(times.grantedTTL ?? 0),
+        at: Date.now(),
+      }
+    : {};
 }
 
 async function details({ path, dir }) {
   if (dir) return { count: (await countKeys(binaryOf(path))).count };
   const [kv] = (await range(keyRange(binaryOf(path)))).kvs;
-  return kv ? { ...previewOf(kv.binary), lease: kv.lease, ...(kv.lease && (await leaseTimes(kv.lease))) } : {};
+  return kv
+    ? {
+        ...previewOf(kv.binary),
+        lease: kv.lease,
+        ...(kv.lease && (await leaseTimes(kv.lease))),
+      }
+    : {};
 }
 
 async function entry(path, { quorum }) {
   const key = binaryOf(path);
   const options = { serializable: !quorum };
   const dir = key === "" || key.endsWith("/");
-  if (!readableParts(dir ? prefixRange(key) : keyRange(key)).length) throw forbidden("v3", path);
-  const { kvs: [kv] = [], count, index } = await (dir ? countKeys(key, options) : range(keyRange(key), options));
-  if (!count && key) throw new ApiError(404, "not-found", `${path} does not exist.`, { index, dir });
+  if (!readableParts(dir ? prefixRange(key) : keyRange(key)).length)
+    throw forbidden("v3", path);
+  const {
+    kvs: [kv] = [],
+    count,
+    index,
+  } = await (dir ? countKeys(key, options) : range(keyRange(key), options));
+  if (!count && key)
+    throw new ApiError(404, "not-found", `${path} does not exist.`, { index, dir });
   if (dir) return { path, dir, count, index };
   const { created, modified, version, lease } = kv;
   const leased = lease && { lease: leaseId(lease), ...(await leaseTimes(lease)) };
-  return { path, index, created, modified, version, ...describeBinary(kv.binary), ...leased };
+  return {
+    path,
+    index,
+    created,
+    modified,
+    version,
+    ...describeBinary(kv.binary),
+    ...leased,
+  };
 }
 
 async function* names() {
@@ -172,7 +279,8 @@ async function* names() {
 // Yield the responses of one Watch call.
 async function* watchResponses(requests, signal, onData) {
   const body = requests.map((message) => JSON.stringify(message)).join("");
-  if (body.length > WATCH_BODY_MAX) throw new ApiError(413, "refused", "The key is too long to watch.");
+  if (body.length > WATCH_BODY_MAX)
+    throw new ApiError(413, "refused", "The key is too long to watch.");
   for (let isRetry = false; ; isRetry = true) {
     const used = await token();
     const response = await post("watch", body, { signal, headers: HEARTBEATS });
@@ -185,7 +293,8 @@ async function* watchResponses(requests, signal, onData) {
     }
     if (!reason) return;
     // A watch reports a rejected token in the stream, not in the HTTP status.
-    if (isRetry || !used || !/auth token|auth store/.test(reason)) throw new ApiError(400, "refused", reason);
+    if (isRetry || !used || !/auth token|auth store/.test(reason))
+      throw new ApiError(400, "refused", reason);
     await token(used);
   }
 }
@@ -194,7 +303,10 @@ async function* watchResponses(requests, signal, onData) {
 async function deletions(key, after, signal) {
   const found = [];
   const create = { key: btoa(key), start_revision: after + 1, filters: ["NOPUT"] };
-  for await (const response of watchResponses([{ create_request: create }, { progress_request: {} }], signal)) {
+  for await (const response of watchResponses(
+    [{ create_request: create }, { progress_request: {} }],
+    signal,
+  )) {
     const { events, created, compact_revision: compacted } = response;
     if (Number(compacted)) return deletions(key, Number(compacted) - 1, signal);
     if (!events && !created) break;
@@ -215,7 +327,11 @@ async function history(path, index, known = { index: 0, states: [] }) {
       if (!kv) deleted ??= await deletions(key, known.index, signal);
       const changed = kv ? kv.modified : deleted.findLast((revision) => revision <= at);
       if (!(changed > known.index)) break;
-      found.push({ index: changed, version: kv?.version, ...changeOf(null, kv?.binary) });
+      found.push({
+        index: changed,
+        version: kv?.version,
+        ...changeOf(null, kv?.binary),
+      });
       at = changed - 1;
     }
   } catch (error) {
@@ -237,9 +353,18 @@ async function watch(path, { recursive, cursor, previous = true, signal }, on) {
   if (!parts.length) throw forbidden("v3", path);
   const positions = (cursor.positions ??= parts.map(() => cursor.after));
   const requests = parts.map((part, at) => ({
-    create_request: { ...rangeFields(part), watch_id: at + 1, start_revision: positions[at] + 1, prev_kv: previous },
+    create_request: {
+      ...rangeFields(part),
+      watch_id: at + 1,
+      start_revision: positions[at] + 1,
+      prev_kv: previous,
+    },
   }));
-  for await (const { watch_id: id, events, compact_revision: compacted } of watchResponses(requests, signal, on.data)) {
+  for await (const {
+    watch_id: id,
+    events,
+    compact_revision: compacted,
+  } of watchResponses(requests, signal, on.data)) {
     if (Number(compacted)) {
       positions[id - 1] = Number(compacted) - 1;
       on.missed(Number(compacted) - 1);
@@ -270,7 +395,10 @@ const readable = () =>
   session.me.read.v3.map(([start, end]) => {
     const path = textOf(start);
     if (end === start + "\0") return { path, label: path };
-    const label = end === prefixRange(start)[1] ? `${path}*` : `${path} to ${end === null ? "the end" : textOf(end)}`;
+    const label =
+      end === prefixRange(start)[1]
+        ? `${path}*`
+        : `${path} to ${end === null ? "the end" : textOf(end)}`;
     return { path: path.replace(/[^/]*$/, ""), label };
   });
 

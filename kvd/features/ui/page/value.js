@@ -62,7 +62,8 @@ export function compareLines(old, now) {
   while (head < old.length && head < now.length && old[head] === now[head]) head += 1;
   let tail = 0;
   const limit = Math.min(old.length, now.length) - head;
-  while (tail < limit && old[old.length - 1 - tail] === now[now.length - 1 - tail]) tail += 1;
+  while (tail < limit && old[old.length - 1 - tail] === now[now.length - 1 - tail])
+    tail += 1;
   const a = old.slice(head, old.length - tail);
   const b = now.slice(head, now.length - tail);
   const same = (lines) => lines.map((line) => [" ", line]);
@@ -86,7 +87,10 @@ export function compareLines(old, now) {
         middle.push([" ", a[i]]);
         i += 1;
         j += 1;
-      } else if (j === b.length || (i < a.length && length[(i + 1) * width + j] >= length[i * width + j + 1])) {
+      } else if (
+        j === b.length ||
+        (i < a.length && length[(i + 1) * width + j] >= length[i * width + j + 1])
+      ) {
         middle.push(["-", a[i]]);
         i += 1;
       } else {
@@ -95,7 +99,11 @@ export function compareLines(old, now) {
       }
     }
   }
-  return [...same(old.slice(0, head)), ...middle, ...same(now.slice(now.length - tail))];
+  return [
+    ...same(old.slice(0, head)),
+    ...middle,
+    ...same(now.slice(now.length - tail)),
+  ];
 }
 
 // Show a diff with `around` lines of context. A missing value is null.
@@ -111,7 +119,10 @@ export function Diff({ old, now, around = 0, max = 60 }) {
     });
     const chosen = all.filter((_, at) => near.has(at));
     const indents = chosen.map(([, line]) => line.search(/\S|$/));
-    const indent = indents.reduce((least, size, at) => (chosen[at][1] ? Math.min(least, size) : least), 99);
+    const indent = indents.reduce(
+      (least, size, at) => (chosen[at][1] ? Math.min(least, size) : least),
+      99,
+    );
     return chosen.map(([kind, line]) => [kind, line.slice(indent)]);
   }, [old, now, around]);
   if (!lines.length) return html`<p class="dim">Value unchanged.</p>`;
@@ -119,10 +130,12 @@ export function Diff({ old, now, around = 0, max = 60 }) {
   const tag = { "-": "del", "+": "ins", " ": "div" };
   return html`<div class="diff">
     ${shown.map(([kind, line]) => h(tag[kind], null, line || " "))}
-    ${shown.length < lines.length &&
-    html`<button class="button plain" onClick=${() => setWhole(true)}>
+    ${
+      shown.length < lines.length &&
+      html`<button class="button plain" onClick=${() => setWhole(true)}>
       ${format.count(lines.length - shown.length, "more line")}
-    </button>`}
+    </button>`
+    }
   </div>`;
 }
 
@@ -133,7 +146,10 @@ function Lines({ lines, fresh, look }) {
   const wrap = look === "wrap";
   const [list, ...seen] = useWindow(lines.length, LINE_PX, 200);
   const [first, last] = wrap ? [0, lines.length] : seen;
-  const space = { paddingTop: `${first * LINE_PX}px`, paddingBottom: `${(lines.length - last) * LINE_PX}px` };
+  const space = {
+    paddingTop: `${first * LINE_PX}px`,
+    paddingBottom: `${(lines.length - last) * LINE_PX}px`,
+  };
   return html`<div class=${`code ${look}`} tabindex="0" role="region" aria-label="Value">
     <div class="lines" ref=${list} style=${space}>
       ${lines.slice(first, last).map(
@@ -154,8 +170,14 @@ function hexLines(bytes) {
   for (let at = 0; at < bytes.length; at += 16) {
     const part = [...bytes.slice(at, at + 16)];
     const hex = part.map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
-    const text = part.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : "·")).join("");
-    lines.push([["p", at.toString(16).padStart(6, "0") + "  "], ["", hex.padEnd(49)], ["k", text]]);
+    const text = part
+      .map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : "·"))
+      .join("");
+    lines.push([
+      ["p", at.toString(16).padStart(6, "0") + "  "],
+      ["", hex.padEnd(49)],
+      ["k", text],
+    ]);
   }
   return lines;
 }
@@ -163,13 +185,21 @@ function hexLines(bytes) {
 // Show a value in one of the VIEWS. `head` has a binary value's first bytes in hex.
 export function Value({ text, head, view = "Formatted", fresh }) {
   const lines = useMemo(() => {
-    if (head != null) return hexLines(Uint8Array.from(head.match(/../g) ?? [], (pair) => parseInt(pair, 16)));
-    if (view === "Hex") return hexLines(new TextEncoder().encode(text).slice(0, HEX_MAX));
+    if (head != null)
+      return hexLines(
+        Uint8Array.from(head.match(/../g) ?? [], (pair) => parseInt(pair, 16)),
+      );
+    if (view === "Hex")
+      return hexLines(new TextEncoder().encode(text).slice(0, HEX_MAX));
     return view === "Formatted" ? linesOf(text) : plainLines(text);
   }, [text, head, view]);
   if (text === "") return html`<p class="dim empty">Empty value.</p>`;
   const hex = head != null || view === "Hex";
-  const look = hex ? "hex" : view === "Raw" && lines.length <= WRAPPED_MAX ? "wrap" : "";
+  const look = hex
+    ? "hex"
+    : view === "Raw" && lines.length <= WRAPPED_MAX
+      ? "wrap"
+      : "";
   return html`<${Lines} lines=${lines} fresh=${fresh} look=${look} />
     ${hex && text?.length > HEX_MAX && html`<p class="dim">Showing the first ${format.bytes(HEX_MAX)}.</p>`}`;
 }
@@ -180,6 +210,12 @@ export const VIEWS = ["Formatted", "Raw", "Hex"];
 export function describeValue(text, size) {
   const kind = isJson(text) ? "JSON, " : "";
   const lines = text.split("\n").length;
-  const stored = kind ? (lines === 1 ? ", stored on one line" : "") : lines > 1 ? `, ${format.number(lines)} lines` : "";
+  const stored = kind
+    ? lines === 1
+      ? ", stored on one line"
+      : ""
+    : lines > 1
+      ? `, ${format.number(lines)} lines`
+      : "";
   return kind + format.bytes(size) + stored;
 }
