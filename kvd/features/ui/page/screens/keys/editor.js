@@ -1,86 +1,12 @@
-// The key editor, which writes through the v2 and v3 APIs. Every write is conditional, so a
-// concurrent change is shown to the user instead of being overwritten.
-import { ApiError } from "./api.js";
-import { binaryOf, hexOf } from "./bytes.js";
-import { format, topOf } from "./format.js";
-import { html, useState } from "./parts.js";
-import { send } from "./v2.js";
-import { call, prefixRange, rangeFields } from "./v3.js";
-import { Diff, isJson } from "./value.js";
+import { CONFLICT, save } from "../../data/writes.js";
+import { binaryOf } from "../../lib/bytes.js";
+import { format } from "../../lib/format.js";
+import { isJson } from "../../lib/lines.js";
+import { topOf } from "../../lib/paths.js";
+import { html, useState } from "../../lib/preact.js";
+import { Diff } from "../../widgets/value.js";
 
-const CONFLICT = "conflict";
-
-// Explain the errors that mean something else for a write.
-function writeFailed(error) {
-  if (!error.status)
-    throw new ApiError(
-      0,
-      error.code,
-      "No response. The change may or may not have been applied.",
-    );
-  throw error.code === "not-found" && error.data.errorCode === 100
-    ? new ApiError(error.status, CONFLICT, error.message)
-    : error;
-}
-
-const FORM = { "Content-Type": "application/x-www-form-urlencoded" };
-const v2 = (method, path, params, body) =>
-  send(path, params, { method, headers: FORM, body }).catch(writeFailed);
-const v3 = (method, message) => call(method, message).catch(writeFailed);
-
-async function transact(compare, success) {
-  const { succeeded } = await v3("kv/txn", { compare: [compare], success: [success] });
-  if (!succeeded)
-    throw new ApiError(412, CONFLICT, "Another client modified this key.");
-}
-
-const formEncode = (binary) =>
-  "value=" + binary.replace(/[^\w.~-]/g, (byte) => `%${hexOf(byte)}`);
-
-// Overwrite the value that has index `prevIndex`, or create the key if that is missing. `ttl` is in
-// seconds, 0 for none. `keepLease` keeps a v3 key's lease.
-async function save({ root, path, binary, prevIndex, ttl, keepLease }) {
-  if (root === "v2") {
-    const condition = prevIndex ? { prevIndex } : { prevExist: "false" };
-    return v2("PUT", path, { ...condition, ttl: ttl || null }, formEncode(binary));
-  }
-  const key = btoa(binaryOf(path));
-  const lease =
-    ttl && !keepLease
-      ? { lease: (await v3("lease/grant", { TTL: String(ttl) })).ID }
-      : {};
-  const put = {
-    key,
-    value: btoa(binary),
-    ...(keepLease ? { ignore_lease: true } : lease),
-  };
-  return transact(
-    { key, target: "MOD", result: "EQUAL", mod_revision: String(prevIndex ?? 0) },
-    { request_put: put },
-  );
-}
-
-// Delete a directory, or a key if it still has index `modified`. A v3 directory must be unchanged
-// since revision `index`; v2 has no such condition.
-async function remove({ root, path, dir, count, modified, index }) {
-  if (root === "v2")
-    return v2(
-      "DELETE",
-      path,
-      dir ? { recursive: count > 0, dir: true } : { prevIndex: modified },
-    );
-  const key = btoa(binaryOf(path));
-  const range = dir ? rangeFields(prefixRange(binaryOf(path))) : { key };
-  const seen = dir
-    ? { result: "LESS", mod_revision: String(index + 1) }
-    : { result: "EQUAL", mod_revision: String(modified) };
-  return transact(
-    { ...range, target: "MOD", ...seen },
-    { request_delete_range: range },
-  );
-}
-
-const NOT_ALLOWED =
+export const NOT_ALLOWED =
   "Editing is disabled again. Enable it in the top bar to continue; your draft is kept.";
 const BREAKS_JSON = "The current value is valid JSON, but the new one is not.";
 
@@ -93,7 +19,7 @@ function parses(text) {
   }
 }
 
-const Button = ({ children, ...rest }) =>
+export const Button = ({ children, ...rest }) =>
   html`<button type="button" class="button" ...${rest}>${children}</button>`;
 
 // A textarea normalizes CRLF to LF.
@@ -208,35 +134,5 @@ export function Editor({ root, path, entry, allowed, reload, done: leave }) {
     ${lives}
     <p class="problem" role="alert">${problem}</p>
     <p class="tools"><button class="button">Review</button><${Button} onClick=${() => done()}>Cancel</${Button}></p>
-  </form>`;
-}
-
-export function Remove({ root, path, entry, allowed, reload, done }) {
-  const [typed, setTyped] = useState("");
-  const [problem, setProblem] = useState("");
-  const { dir, count } = entry;
-  const name = path.replace(/\/$/, "").split("/").pop() || path;
-  const sure = allowed && (!dir || typed === name);
-  const go = async (event) => {
-    event.preventDefault();
-    // Enter submits the form even while it has no button.
-    if (!sure) return;
-    try {
-      await remove({ root, path, ...entry });
-      done();
-    } catch (error) {
-      setProblem(
-        error.code === CONFLICT
-          ? "Another client modified this. Review the change before deleting."
-          : error.message,
-      );
-      reload();
-    }
-  };
-  return html`<form class="edit" onSubmit=${go}>
-    <p>Deletes <b class="mono">${path}</b>${dir ? ` and its contents: ${root === "v3" ? format.count(count, "key") : format.count(count, "entry", "entries") + ", including subdirectories"}.` : "."}</p>
-    ${dir && html`<label>Type the directory name to confirm<input class="input mono" value=${typed} onInput=${(event) => setTyped(event.target.value)} /></label>`}
-    <p class="problem" role="alert">${allowed ? problem : NOT_ALLOWED}</p>
-    <p class="tools">${sure && html`<button class="button danger">Delete</button>`}<${Button} onClick=${() => done(path)}>Cancel</${Button}></p>
   </form>`;
 }

@@ -1,12 +1,5 @@
-// The registry of screens. Each screen is a module that calls `registerScreen`.
-import { api } from "./api.js";
-import { useEffect, useState } from "./parts.js";
-
-export * from "./parts.js";
-export * from "./format.js";
-export { api } from "./api.js";
-export { follow, REPLAYED, stores } from "./stores.js";
-export { Diff, Value } from "./value.js";
+import { useEffect, useState } from "../lib/preact.js";
+import { api } from "./http.js";
 
 const POLL_MS = 2000;
 
@@ -34,10 +27,3 @@ export function usePolled(name, params, key, delayMs = 0) {
   }, [key]);
   return state;
 }
-
-export const screens = [];
-
-// name: the route after "#/". title: shown in the header. hotkey: pressed after "g". component:
-// gets `route`, `me`, `status` (the latest cluster status, or null) and `allowed` (whether editing is
-// enabled). keys: [[key, description]].
-export const registerScreen = (screen) => screens.push(screen);

@@ -1,7 +1,11 @@
 // The Clients screen: the heaviest clients of the member that serves the page.
-import { format, html, registerScreen, usePolled, useState } from "./shell.js";
-import { Table } from "./cluster.js";
-import { Waiting } from "./keys.js";
+
+import { usePolled } from "../data/query.js";
+import { format } from "../lib/format.js";
+import { html, useState } from "../lib/preact.js";
+import { registerScreen } from "../lib/screens.js";
+import { Waiting } from "../widgets/status.js";
+import { Table } from "../widgets/table.js";
 
 const RANKED = {
   cpu: "CPU",

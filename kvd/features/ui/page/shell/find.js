@@ -1,7 +1,10 @@
 // The search field in the header. It opens a path directly, and searches for other text.
-import { format, link } from "./format.js";
-import { Icon, go, html, useEffect, useMemo, useRef, useState } from "./parts.js";
-import { stores } from "./stores.js";
+
+import { stores } from "../data/keys.js";
+import { format } from "../lib/format.js";
+import { go, link } from "../lib/paths.js";
+import { html, useEffect, useMemo, useRef, useState } from "../lib/preact.js";
+import { Icon } from "../widgets/controls.js";
 
 const WAIT_MS = 250;
 const HITS_SHOWN = 12;

@@ -1,5 +1,6 @@
 // Conversions between text and "binary strings", which have one character per byte.
-import { decodePath, encodeName } from "./format.js";
+
+import { decodePath, encodeName } from "./paths.js";
 
 const TEXT_MAX = 1 << 20;
 const CHANGE_MAX = 16 << 10;

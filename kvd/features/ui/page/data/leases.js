@@ -2,23 +2,13 @@
 //
 // The API cannot find leases by key, and lists them only for a user who may read all their keys. The
 // screen therefore scans the readable keys once, and then watches them.
-import { forEachLimited, sleep } from "./api.js";
-import { binaryOf, previewOf, textOf } from "./bytes.js";
-import {
-  follow,
-  format,
-  html,
-  link,
-  registerScreen,
-  useEffect,
-  useNow,
-  useRef,
-  useState,
-} from "./shell.js";
-import { Table } from "./cluster.js";
-import { Waiting } from "./keys.js";
-import { isOutdated, lifetime } from "./tree.js";
+
+import { binaryOf, previewOf, textOf } from "../lib/bytes.js";
+import { useEffect, useRef, useState } from "../lib/preact.js";
+import { isOutdated } from "../widgets/status.js";
+import { forEachLimited, sleep } from "./http.js";
 import { call, leaseId, leaseTimes, prefixRange, range, scan } from "./v3.js";
+import { follow } from "./watch.js";
 
 const ROWS_MAX = 100;
 const KEYS_SHOWN = 3;
@@ -181,7 +171,7 @@ class LeaseIndex {
   }
 }
 
-function useLeases(match, me) {
+export function useLeases(match, me) {
   const [state, setState] = useState({});
   const wanted = useRef(match);
   wanted.current = match;
@@ -235,64 +225,3 @@ function useLeases(match, me) {
   }, []);
   return state;
 }
-
-const keyLink = (key, text = key) =>
-  html`<a class="mono" href=${link.keys("v3", key)}>${text}</a>`;
-const rest = (count) =>
-  count > 0 && html`<div class="dim">and ${format.number(count)} more</div>`;
-const roleOf = ({ prefix, limit }) =>
-  prefix &&
-  html`<span class="tag">${limit === Infinity ? "reader" : `limit ${format.number(limit)}`}</span> `;
-const contender = (one) =>
-  html`<div>${keyLink(one.key, one.lease)} ${roleOf(one)}<span class="dim">${one.value}</span></div>`;
-
-const lockRow = ({ name, holders, holding, waiters, waiting }) => [
-  keyLink(`${name}/`, name),
-  [holders.map(contender), rest(holding - holders.length)],
-  [waiters.map(contender), rest(waiting - waiters.length)],
-  format.number(waiting),
-  holders.map(({ revision }) => html`<div>${format.number(revision)}</div>`),
-];
-
-const leaseRow = ({ id, keys, count, ttl, granted, at }) => [
-  html`<span class="mono">${id}</span>`,
-  [keys.map((key) => html`<div>${keyLink(key)}</div>`), rest(count - keys.length)],
-  lifetime({ ttl, at }, Date.now()),
-  format.duration(granted),
-];
-
-function Lists({ leases, locks, count, more }) {
-  useNow();
-  const none = html`<p class="dim">None.</p>`;
-  return html`<h2>Locks, semaphores and elections</h2>
-    ${
-      locks.length
-        ? html`<${Table} label="Locks" words=${3} names=${["Name", "Holders", "Next in line", "Waiters", "Fencing token"]} rows=${locks.map(lockRow)} />`
-        : none
-    }
-    <h2>Leases</h2>
-    ${
-      leases.length
-        ? html`<${Table} label="Leases" words=${2} names=${["ID", "Keys", "Expires in", "Granted TTL"]} rows=${leases.map(leaseRow)} />`
-        : none
-    }
-    ${rest(count - leases.length)}
-    ${more && html`<p class="note">There are too many locks to list them all.</p>`}`;
-}
-
-function Leases({ me }) {
-  const [match, setMatch] = useState("");
-  const { found, problem, scanned } = useLeases(match, me);
-  const label = "Filter by key or lease ID";
-  return html`<main class="screen report" id="leases" aria-label="Leases">
-    <div class="now scroll">
-      <header class="headline">
-        <h1>Leases and locks</h1>
-        <input class="input" type="search" placeholder=${label} aria-label=${label} onInput=${(event) => setMatch(event.target.value)} />
-      </header>
-      ${found ? html`<${Lists} ...${found} />` : problem ? html`<p role="alert">${problem.message}</p>` : scanned ? html`<p class="dim" role="status">Scanned ${format.count(scanned, "key")} so far.</p>` : html`<${Waiting} />`}
-    </div>
-  </main>`;
-}
-
-registerScreen({ name: "leases", title: "Leases", hotkey: "l", component: Leases });

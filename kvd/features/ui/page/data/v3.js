@@ -2,18 +2,16 @@
 //
 // Keys are "binary strings" here, with one character per byte, which sort like the store. A range
 // is [start, end], with an `end` of null for no limit.
+
+import { binaryOf, changeOf, describeBinary, previewOf, textOf } from "../lib/bytes.js";
+import { ApiError, HEARTBEATS, readLines, requestPublic } from "./http.js";
 import {
-  ApiError,
   basicAuthorization,
   credentials,
   forbidden,
-  HEARTBEATS,
   promptSignIn,
-  readLines,
-  requestPublic,
   session,
-} from "./api.js";
-import { binaryOf, changeOf, describeBinary, previewOf, textOf } from "./bytes.js";
+} from "./session.js";
 
 const PAGE = 200;
 const SCAN_KEYS = 5000;

@@ -1,15 +1,10 @@
 // The v2 store, through /v2/keys. See stores.js for the interface.
-import {
-  ApiError,
-  basicAuthorization,
-  forbidden,
-  HEARTBEATS,
-  readLines,
-  requestPublic,
-  session,
-} from "./api.js";
-import { binaryOf, changeOf, describeBinary, previewOf } from "./bytes.js";
-import { encodePath, format, query } from "./format.js";
+
+import { binaryOf, changeOf, describeBinary, previewOf } from "../lib/bytes.js";
+import { format } from "../lib/format.js";
+import { encodePath, query } from "../lib/paths.js";
+import { ApiError, HEARTBEATS, readLines, requestPublic } from "./http.js";
+import { basicAuthorization, forbidden, session } from "./session.js";
 
 const RESPONSE_MAX = 64_000_000;
 const REUSE_MS = 1000;

@@ -1,28 +1,8 @@
-// The Cluster screen: the health summary, state histories, charts and members.
-import {
-  api,
-  format,
-  go,
-  html,
-  link,
-  memberTime,
-  registerScreen,
-  useEffect,
-  useKeys,
-  useMemo,
-  useState,
-} from "./shell.js";
-import { Waiting } from "./keys.js";
-
-const MINUTE = 60_000;
-const HOUR = 60 * MINUTE;
-const LENGTHS = [
-  ["10min", "10 min", 10 * MINUTE],
-  ["1h", "1 hour", HOUR],
-  ["6h", "6 hours", 6 * HOUR],
-  ["1d", "1 day", 24 * HOUR],
-];
-const DEFAULT_RANGE = "1h";
+import { format } from "../../lib/format.js";
+import { go } from "../../lib/paths.js";
+import { html, useMemo, useState } from "../../lib/preact.js";
+import { Table } from "../../widgets/table.js";
+import { MINUTE, minute, stretch } from "./time-range.js";
 
 const WIDTH = 1000;
 const HEIGHT = 60;
@@ -93,71 +73,8 @@ function Line({ times, values, from, to, top, at, point, choose }) {
   </div>`;
 }
 
-// Parse a time from the URL: "2026-12-20T19:35:00Z", or "19:35" for the latest such time.
-function readTime(text, now) {
-  if (!/^\d?\d:\d\d/.test(text ?? "")) return Date.parse(text ?? "") || null;
-  const [hour, minutes, seconds = 0] = text.split(":").map(Number);
-  const time = new Date(now).setHours(hour, minutes, seconds, 0);
-  return time > now ? time - 24 * HOUR : time;
-}
-
-// Parse the time range from the URL: {last} or {from, to}.
-function readRange({ last, from, to }, now = memberTime()) {
-  const begin = readTime(from, now);
-  if (begin)
-    return { from: begin, to: Math.max(begin + 10_000, readTime(to, now) ?? now) };
-  return { last: LENGTHS.some(([name]) => name === last) ? last : DEFAULT_RANGE };
-}
-
-// Poll the cluster endpoint for a time range: {cluster, problem}.
-function useCluster(params, health) {
-  const [answer, setAnswer] = useState({});
-  const key = `${params.last} ${params.from} ${params.to}`;
-  useEffect(() => {
-    const controller = new AbortController();
-    const { last, ...range } = readRange(params);
-    const length = last
-      ? LENGTHS.find(([name]) => name === last)[2]
-      : range.to - range.from;
-    let timer;
-    let since = 0;
-    const ask = async () => {
-      clearTimeout(timer);
-      const asked = last ? { from: Math.max(since, memberTime() - length) } : range;
-      try {
-        const cluster = await api("cluster", asked, { signal: controller.signal });
-        // Show a new cluster from its start time.
-        const known = cluster.state_histories.flatMap(({ spans }) =>
-          spans.filter(({ state }) => state !== "unknown"),
-        );
-        const first = Math.min(cluster.to - MINUTE, ...known.map((span) => span.from));
-        if (last && !since && first > cluster.from) {
-          since = first;
-          return ask();
-        }
-        setAnswer({ cluster, live: Boolean(last) });
-      } catch (problem) {
-        if (controller.signal.aborted) return;
-        setAnswer((before) => ({ ...before, problem }));
-      }
-      // Polling sooner would move the chart by less than a pixel.
-      if (!document.hidden)
-        timer = setTimeout(ask, Math.min(30_000, Math.max(2000, length / 360)));
-    };
-    const look = () => document.hidden || ask();
-    document.addEventListener("visibilitychange", look);
-    ask();
-    return () => {
-      controller.abort();
-      clearTimeout(timer);
-      document.removeEventListener("visibilitychange", look);
-    };
-  }, [key, health]);
-  return answer;
-}
-
 const two = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 2 });
-const milliseconds = (value) =>
+export const milliseconds = (value) =>
   value < 1000 ? [two.format(value), "ms"] : [two.format(value / 1000), "s"];
 const perSecond = (value) => [
   value < 10 ? two.format(value) : format.number(value),
@@ -221,15 +138,6 @@ const STEPS = [1 / 6, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 180, 240, 360, 720, 144
 );
 
 const percent = (part) => `${(Math.min(1, Math.max(0, part)) * 100).toFixed(3)}%`;
-
-// Format as "19:41", with the date if it is not today.
-const minute = (ms) => format.moment(ms).replace(/:\d\d$/, "");
-
-// Link to a time range, in UTC so that it can be shared.
-function stretch(from, to) {
-  const stamp = (ms) => new Date(ms).toISOString().replace(/\.\d+/, "");
-  return `${link.cluster()}?from=${stamp(from)}&to=${stamp(to)}`;
-}
 
 // Describe a state history: "leader in term 6 from 19:25 to 19:41, follower from 19:41 to 20:25".
 const describeStates = (spans) =>
@@ -354,21 +262,10 @@ function Axis({ from, to, live, part }) {
   </div>`;
 }
 
-// `words`: the number of non-numeric columns.
-export function Table({ label, words, names, rows }) {
-  const look = (at) => at >= words && "num";
-  return html`<div class="wide-table scroll" tabindex="0" role="region" aria-label=${label}>
-    <table class="table">
-      <thead><tr>${names.map((name, at) => html`<th class=${look(at)}>${name}</th>`)}</tr></thead>
-      <tbody>${rows.map((row) => html`<tr>${row.map((cell, at) => html`<td class=${look(at)} data-name=${typeof names[at] === "string" ? names[at] : null}>${cell}</td>`)}</tr>`)}</tbody>
-    </table>
-  </div>`;
-}
-
 const ROWS = 12;
 
 // Show chart data as a table: the mean for rates, and the maximum for other metrics.
-function Numbers({ series }) {
+export function Numbers({ series }) {
   const size = Math.max(1, Math.ceil(series.times.length / ROWS));
   const cell = ({ name, linear, text }, at) => {
     const known = series[name].slice(at, at + size).filter((value) => value != null);
@@ -394,7 +291,7 @@ function Numbers({ series }) {
 }
 
 // `cluster` is the endpoint's response. `live` is true if the range ends now.
-function Charts({ cluster, live }) {
+export function Charts({ cluster, live }) {
   const { from, to, state_histories: histories, series, health } = cluster;
   const [at, point] = useState(null);
   const part = (time) => (time - from) / (to - from);
@@ -421,153 +318,3 @@ function Charts({ cluster, live }) {
       </div>
     </div>`;
 }
-
-function HealthSummary({ cluster: { health, leader }, params }) {
-  const { last } = readRange(params);
-  const lead =
-    leader?.since &&
-    `${leader.name} has been the leader since ${minute(leader.since)} (term ${leader.term}).`;
-  return html`<header class="headline">
-    <div aria-live="polite">
-      <h1 class=${health.state}>${health.title}</h1>
-      <p>${[health.advice, lead].filter(Boolean).join(" ")}</p>
-    </div>
-    <nav class="choice" aria-label="Time range">
-      ${LENGTHS.map(
-        ([name, title]) =>
-          html`<a href=${lengthLink(name)} aria-current=${name === last ? "true" : null}>${title}</a>`,
-      )}
-    </nav>
-  </header>`;
-}
-
-const lengthLink = (name) => link.cluster(name === DEFAULT_RANGE ? {} : { last: name });
-
-const STATES = {
-  unreachable: ["unreachable", "gone"],
-  leader: ["leader", "lead"],
-  follower: ["follower", ""],
-  learner: ["learner", ""],
-  starting: ["starting", ""],
-  leaderless: ["no leader", ""],
-};
-
-function State({ state, since, catching_up: catching, leader }) {
-  const [word, look] = STATES[
-    state === "follower" && !leader ? "leaderless" : state
-  ] ?? [state, ""];
-  const title = since ? `Since ${format.moment(since)}` : null;
-  return html`<span class=${`tag ${look}`} title=${title}>${word}</span>
-    ${catching && html` <span class="dim">${format.number(catching.done)} of ${format.number(catching.of)} entries</span>`}`;
-}
-
-const time = (value) => (value == null ? "" : milliseconds(value).join(" "));
-
-const COLUMNS = [
-  ["Version", ({ version }) => version],
-  ["Applied", ({ applied }) => format.number(applied)],
-  ["Lag", ({ lag }) => format.number(lag)],
-  ["fsync", ({ fsync_ms: fsync }) => time(fsync)],
-  ["Round trip", ({ round_trip_ms: trip }) => time(trip)],
-  ["Watches", ({ watches }) => format.number(watches)],
-  ["Memory", ({ memory }) => format.bytes(memory)],
-  ["Disk free", ({ disk_free: free }) => format.bytes(free)],
-  ["Uptime", ({ uptime }) => format.duration(uptime)],
-];
-
-function Members({ members, leader }) {
-  const rows = members.map((member) => [
-    html`<b>${member.name}</b> <span class="dim mono">${member.address}</span>`,
-    html`<${State} ...${member} leader=${leader} />`,
-    ...COLUMNS.map(([, text]) => text(member)),
-  ]);
-  const names = ["Member", "State", ...COLUMNS.map(([name]) => name)];
-  return html`<${Table} label="Members" words=${2} names=${names} rows=${rows} />`;
-}
-
-const ClusterEvent = ({ time, text }) => html`<li>
-  <a href=${stretch(time - 5 * MINUTE, time + 5 * MINUTE)} title="Zoom to this time"><time>${format.when(time)}</time></a>
-  <span>${text}</span>
-</li>`;
-
-// Writes fail when the v3 store reaches its quota. A negative quota means no limit.
-const StoreSize = ({ size, quota }) =>
-  quota > 0
-    ? html`${format.bytes(size)} of ${format.bytes(quota)}
-        <meter aria-label="Quota used" value=${size / quota} low="0.8" high="0.95" optimum="0" />`
-    : format.bytes(size);
-
-function Aside({ cluster: { health, findings, events, cluster } }) {
-  const facts = [
-    ["ID", html`<span class="mono">${cluster.id}</span>`],
-    ["Keys", format.number(cluster.keys)],
-    ["v2 index", format.number(cluster.index)],
-    ["v3 revision", format.number(cluster.revision)],
-    [
-      "Last backup",
-      cluster.backup &&
-        (cluster.backup.last ? format.when(cluster.backup.last) : "none yet"),
-    ],
-    ["Backup lag", cluster.backup && `${Math.round(cluster.backup.lag / 1000)} s`],
-    ["v3 store", html`<${StoreSize} ...${cluster} />`],
-    ["Version", `kvd ${cluster.version}, etcd ${cluster.etcd_version}`],
-  ];
-  const fact = ([name, value]) =>
-    value && [html`<dt>${name}</dt>`, html`<dd>${value}</dd>`];
-  return html`<aside class="aside scroll" aria-label="Warnings and cluster events">
-    ${
-      findings.length > 0 &&
-      html`<section>
-      <h2>${health.state === "critical" ? "Recommended actions" : "Warnings"}</h2>
-      <ul class="advice">
-        ${findings.map(({ level, title, text }) => html`<li class=${level === "problem" ? "bad" : ""}><b>${title}</b>${text}</li>`)}
-      </ul>
-    </section>`
-    }
-    <section>
-      <h2>Cluster events</h2>
-      ${
-        events.length > 0
-          ? html`<ol class="cluster-events">${events.map((event) => html`<${ClusterEvent} ...${event} />`)}</ol>`
-          : html`<p class="dim">No events in this time range.</p>`
-      }
-    </section>
-    <section>
-      <h2>Cluster</h2>
-      <dl class="facts">${facts.map(fact)}</dl>
-    </section>
-  </aside>`;
-}
-
-function Cluster({ route, status }) {
-  const { cluster, live, problem } = useCluster(route.params, status?.health?.title);
-  useKeys(
-    Object.fromEntries(
-      LENGTHS.map(([name], at) => [String(at + 1), () => go(lengthLink(name))]),
-    ),
-  );
-  return html`<main class="screen" id="cluster" aria-label="Cluster">
-    <div class="now scroll">
-      ${
-        cluster && [
-          html`<${HealthSummary} cluster=${cluster} params=${route.params} />`,
-          html`<${Charts} cluster=${cluster} live=${live} />`,
-          html`<${Members} ...${cluster} />`,
-          html`<${Numbers} series=${cluster.series} />`,
-        ]
-      }
-      ${!cluster && problem && html`<p role="alert">${problem.message}</p>`}
-      ${!cluster && !problem && html`<${Waiting} />`}
-    </div>
-    ${cluster && html`<${Aside} cluster=${cluster} />`}
-  </main>`;
-}
-
-const keys = LENGTHS.map(([, title], at) => [String(at + 1), `show ${title}`]);
-registerScreen({
-  name: "cluster",
-  title: "Cluster",
-  hotkey: "c",
-  component: Cluster,
-  keys,
-});
