@@ -3,7 +3,7 @@
 import { api, sleep } from "./data/http.js";
 import { credentials, session } from "./data/session.js";
 import { setClock } from "./lib/format.js";
-import { go } from "./lib/paths.js";
+import { navigate } from "./lib/paths.js";
 import {
   html,
   render,
@@ -15,11 +15,12 @@ import {
 import { screens } from "./lib/screens.js";
 import { Find } from "./shell/find.js";
 import { Footer, UnreachableBanner, useOthers } from "./shell/footer.js";
-import { Changes, Health, Theme, UserMenu } from "./shell/header.js";
+import { EditSwitch, Health, Theme, UserMenu } from "./shell/header.js";
 import { Help } from "./shell/help.js";
 import { readRoute, useHash } from "./shell/router.js";
 import { SignIn } from "./shell/sign-in.js";
-import { useKeys } from "./widgets/keyboard.js";
+import { useShortcuts } from "./widgets/keyboard.js";
+
 import "./screens/keys/index.js";
 import "./screens/cluster/index.js";
 import "./screens/events/index.js";
@@ -92,11 +93,11 @@ function App() {
     return () => clearTimeout(timer);
   }, [until]);
 
-  useKeys({
+  useShortcuts({
     "?": () => setHelp(true),
     "/": () => document.querySelector(".find input")?.focus(),
     ...Object.fromEntries(
-      screens.map(({ name, hotkey }) => [`g ${hotkey}`, () => go(`#/${name}`)]),
+      screens.map(({ name, hotkey }) => [`g ${hotkey}`, () => navigate(`#/${name}`)]),
     ),
   });
 
@@ -134,7 +135,7 @@ function App() {
           html`<${Find} root=${route.root} roots=${me.roots} />`,
           html`<${Health} status=${gone ? null : status} />`,
           html`<div class="account">
-          <${Changes} me=${me} until=${until} setUntil=${setUntil} />
+          <${EditSwitch} me=${me} until=${until} setUntil=${setUntil} />
           <${UserMenu} me=${me} signOut=${signOut} signIn=${setSigning} />
         </div>`,
         ]
@@ -148,7 +149,7 @@ function App() {
     }
     ${me ? html`<${Footer} me=${me} status=${status} live=${gone ? "Disconnected" : status ? "Live" : "Connecting"} />` : html`<footer class="foot" />`}
     ${gone && html`<${UnreachableBanner} me=${me} since=${gone} others=${others} />`}
-    ${help && html`<${Help} close=${() => setHelp(false)} />`}
+    ${help && html`<${Help} screens=${screens} onClose=${() => setHelp(false)} />`}
   `;
 }
 

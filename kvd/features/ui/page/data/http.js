@@ -1,6 +1,6 @@
 // Requests to the member. All URLs are relative, so any path prefix works.
 
-import { query } from "../lib/paths.js";
+import { queryString } from "../lib/paths.js";
 import { basicAuthorization, promptSignIn, session } from "./session.js";
 
 export class ApiError extends Error {
@@ -35,7 +35,7 @@ export async function requestPublic(path, options) {
 
 // Call one of the web UI's own endpoints.
 export async function api(name, params = {}, { signal } = {}) {
-  const response = await request(`api/${name}?${query(params)}`, {
+  const response = await request(`api/${name}?${queryString(params)}`, {
     headers: basicAuthorization(),
     signal,
   });

@@ -2,7 +2,7 @@
 
 import { binaryOf, changeOf, describeBinary, previewOf } from "../lib/bytes.js";
 import { format } from "../lib/format.js";
-import { encodePath, query } from "../lib/paths.js";
+import { encodePath, queryString } from "../lib/paths.js";
 import { ApiError, HEARTBEATS, readLines, requestPublic } from "./http.js";
 import { basicAuthorization, forbidden, session } from "./session.js";
 
@@ -21,10 +21,13 @@ const CODES = {
 export async function send(path, params, { headers, ...options } = {}) {
   // The password of a user who exists only in v3 would be rejected, where a guest has access.
   const authorization = session.me.v2_login && basicAuthorization();
-  const response = await requestPublic(`v2/keys${encodePath(path)}?${query(params)}`, {
-    headers: { ...authorization, ...headers },
-    ...options,
-  });
+  const response = await requestPublic(
+    `v2/keys${encodePath(path)}?${queryString(params)}`,
+    {
+      headers: { ...authorization, ...headers },
+      ...options,
+    },
+  );
   if (response.ok) return response;
   const data = await response.json().catch(() => ({}));
   const text = [

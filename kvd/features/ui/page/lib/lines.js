@@ -1,105 +1,150 @@
-// Renders values and diffs as lines of text.
+// Splits values into lines for display, and compares them.
+//
+// A line is an array of [className, text] tokens.
 
-const TOKEN = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
+import { hexOf } from "./bytes.js";
 
-// Pretty-print JSON as lines, or return null if it is invalid. The last result is cached.
-let newest = {};
-function jsonLines(text) {
-  if (newest.text !== text) newest = { text, lines: readJson(text) };
-  return newest.lines;
-}
+const PLAIN = "";
+const PUNCTUATION = "p";
+const NAME = "k";
+const LITERAL = "v";
 
-// Works on tokens, because JSON.parse would round long numbers and drop duplicate names.
-function readJson(text) {
-  if (!/^\s*[{[]/.test(text)) return null;
+const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
+const INDENT_LEVELS_MAX = 40;
+const HEX_LINE_BYTES = 16;
+const DIFF_CELLS_MAX = 2_000_000;
+
+/** Return whether text is valid JSON of any type. */
+export function parsesAsJson(text) {
   try {
     JSON.parse(text);
+    return true;
   } catch {
-    return null;
+    return false;
   }
-  const words = text.match(TOKEN);
-  const lines = [];
-  let line = [];
+}
+
+/** Return whether text is a JSON object or array, which can be formatted. */
+export const isJson = (text) => /^\s*[{[]/.test(text) && parsesAsJson(text);
+
+const opens = (word) => word === "{" || word === "[";
+const closes = (word) => word === "}" || word === "]";
+
+function jsonToken(word, nextWord) {
+  if (word === ":") return [PUNCTUATION, ": "];
+  if (word === "," || opens(word) || closes(word)) return [PUNCTUATION, word];
+  return [nextWord === ":" ? NAME : LITERAL, word];
+}
+
+// JSON.parse would round long numbers and drop duplicate names, so this uses tokens.
+function jsonLines(text) {
+  const words = text.match(JSON_TOKEN);
+  const lines = [[]];
   let level = 0;
-  const turn = () => {
-    lines.push(line);
-    line = [["", "  ".repeat(Math.min(level, 40))]];
-  };
-  words.forEach((word, at) => {
-    if (word === "{" || word === "[") {
-      line.push(["p", word]);
-      level += 1;
-      if (!"}]".includes(words[at + 1])) turn();
-    } else if (word === "}" || word === "]") {
-      level -= 1;
-      if (!"{[".includes(words[at - 1])) turn();
-      line.push(["p", word]);
-    } else if (word === ",") {
-      line.push(["p", word]);
-      turn();
-    } else if (word === ":") line.push(["p", ": "]);
-    else line.push([words[at + 1] === ":" ? "k" : "v", word]);
-  });
-  lines.push(line);
+  for (const [position, word] of words.entries()) {
+    const nextWord = words[position + 1];
+    lines.at(-1).push(jsonToken(word, nextWord));
+    if (opens(word) && closes(nextWord)) continue;
+    if (opens(word)) level += 1;
+    if (closes(nextWord)) level -= 1;
+    if (word === "," || opens(word) || closes(nextWord)) {
+      lines.push([[PLAIN, "  ".repeat(Math.min(level, INDENT_LEVELS_MAX))]]);
+    }
+  }
   return lines;
 }
 
-const joined = (line) => line.map(([, text]) => text).join("");
-export const plainLines = (text) => text.split("\n").map((line) => [["", line]]);
+/** Return the lines of text as it is stored. */
+export const plainLines = (text) => text.split("\n").map((line) => [[PLAIN, line]]);
 
-export const isJson = (text) => jsonLines(text) !== null;
+/** Return the lines of text, pretty-printed if it is JSON. */
+export const linesOf = (text) => (isJson(text) ? jsonLines(text) : plainLines(text));
 
-export const linesOf = (text) => jsonLines(text) ?? plainLines(text);
-export const textLines = (text) => linesOf(text).map(joined);
+/** Return the lines of a hex dump of a binary string. */
+export function hexLines(binary) {
+  const lines = [];
+  for (let offset = 0; offset < binary.length; offset += HEX_LINE_BYTES) {
+    const bytes = binary.slice(offset, offset + HEX_LINE_BYTES);
+    const hex = Array.from(bytes, hexOf).join(" ");
+    lines.push([
+      [PUNCTUATION, `${offset.toString(16).padStart(6, "0")}  `],
+      [PLAIN, hex.padEnd(3 * HEX_LINE_BYTES + 1)],
+      [NAME, bytes.replace(/[^ -~]/g, "·")],
+    ]);
+  }
+  return lines;
+}
 
-const STEPS_MAX = 2_000_000;
+const removed = (line) => ["-", line];
+const added = (line) => ["+", line];
+const unchanged = (line) => [" ", line];
 
-// A minimal diff of two lists of lines: [kind, line] with kind "-", "+" or " ".
-export function compareLines(old, now) {
-  let head = 0;
-  while (head < old.length && head < now.length && old[head] === now[head]) head += 1;
-  let tail = 0;
-  const limit = Math.min(old.length, now.length) - head;
-  while (tail < limit && old[old.length - 1 - tail] === now[now.length - 1 - tail])
-    tail += 1;
-  const a = old.slice(head, old.length - tail);
-  const b = now.slice(head, now.length - tail);
-  const same = (lines) => lines.map((line) => [" ", line]);
-  const middle = [];
-  if (a.length * b.length > STEPS_MAX) {
-    middle.push(...a.map((line) => ["-", line]), ...b.map((line) => ["+", line]));
-  } else {
-    // Longest common subsequence, from the end.
-    const width = b.length + 1;
-    const length = new Uint32Array((a.length + 1) * width);
-    for (let i = a.length - 1; i >= 0; i -= 1)
-      for (let j = b.length - 1; j >= 0; j -= 1)
-        length[i * width + j] =
-          a[i] === b[j]
-            ? length[(i + 1) * width + j + 1] + 1
-            : Math.max(length[(i + 1) * width + j], length[i * width + j + 1]);
-    let i = 0;
-    let j = 0;
-    while (i < a.length || j < b.length) {
-      if (i < a.length && j < b.length && a[i] === b[j]) {
-        middle.push([" ", a[i]]);
-        i += 1;
-        j += 1;
-      } else if (
-        j === b.length ||
-        (i < a.length && length[(i + 1) * width + j] >= length[i * width + j + 1])
-      ) {
-        middle.push(["-", a[i]]);
-        i += 1;
-      } else {
-        middle.push(["+", b[j]]);
-        j += 1;
-      }
+/** Return a function that measures the longest common subsequence of two suffixes. */
+function commonLengths(before, after) {
+  const width = after.length + 1;
+  const table = new Uint32Array((before.length + 1) * width);
+  const lengthFrom = (i, j) => table[i * width + j];
+  for (let i = before.length - 1; i >= 0; i -= 1) {
+    for (let j = after.length - 1; j >= 0; j -= 1) {
+      table[i * width + j] =
+        before[i] === after[j]
+          ? lengthFrom(i + 1, j + 1) + 1
+          : Math.max(lengthFrom(i + 1, j), lengthFrom(i, j + 1));
     }
   }
+  return lengthFrom;
+}
+
+function alignLines(before, after) {
+  if (before.length * after.length > DIFF_CELLS_MAX) {
+    return [...before.map(removed), ...after.map(added)];
+  }
+  const lengthFrom = commonLengths(before, after);
+  const diff = [];
+  let i = 0;
+  let j = 0;
+  while (i < before.length && j < after.length) {
+    if (before[i] === after[j]) {
+      diff.push(unchanged(before[i]));
+      i += 1;
+      j += 1;
+    } else if (lengthFrom(i + 1, j) >= lengthFrom(i, j + 1)) {
+      diff.push(removed(before[i]));
+      i += 1;
+    } else {
+      diff.push(added(after[j]));
+      j += 1;
+    }
+  }
+  return [...diff, ...before.slice(i).map(removed), ...after.slice(j).map(added)];
+}
+
+export function compareLines(before, after) {
+  const shorter = Math.min(before.length, after.length);
+  let head = 0;
+  while (head < shorter && before[head] === after[head]) head += 1;
+  let tail = 0;
+  while (head + tail < shorter && before.at(-1 - tail) === after.at(-1 - tail)) {
+    tail += 1;
+  }
+  const middle = (lines) => lines.slice(head, lines.length - tail);
   return [
-    ...same(old.slice(0, head)),
-    ...middle,
-    ...same(now.slice(now.length - tail)),
+    ...before.slice(0, head).map(unchanged),
+    ...alignLines(middle(before), middle(after)),
+    ...after.slice(after.length - tail).map(unchanged),
   ];
+}
+
+function formattedStrings(value) {
+  if (value == null) return [];
+  return linesOf(value).map((line) => line.map(([, text]) => text).join(""));
+}
+
+/**
+ * Compare the formatted lines of two values, either of which may be missing.
+ *
+ * @returns {["-" | "+" | " ", string][]} Each line, with its sign as in a patch.
+ */
+export function diffValues(before, after) {
+  return compareLines(formattedStrings(before), formattedStrings(after));
 }

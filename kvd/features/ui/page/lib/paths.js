@@ -1,72 +1,88 @@
-// Navigate within the UI. `replace` avoids a new history entry.
-export function go(hash, { replace = false } = {}) {
-  if (replace) location.replace(hash);
-  else location.hash = hash;
+const SURROGATE_OFFSET = 0xdc00;
+const ESCAPE_LENGTH = "%00".length;
+const UTF8_BYTES_MAX = 4;
+
+/** The URL at which the browser reaches the member's APIs, with a final slash. */
+export const CLIENT_URL = new URL("..", location.href).href;
+
+/** Percent-encode text, including its slashes. */
+export function encodeName(name) {
+  return name.replace(/([\udc80-\udcff])|[^\udc80-\udcff]+/gu, (text, surrogate) => {
+    if (!surrogate) return encodeURIComponent(text.toWellFormed?.() ?? text);
+    const byte = surrogate.charCodeAt(0) - SURROGATE_OFFSET;
+    return `%${byte.toString(16).toUpperCase()}`;
+  });
 }
 
-// Invalid UTF-8 bytes are lone surrogates in strings (U+DC80 to U+DCFF, as in Python's
-// "surrogateescape"), and the original bytes in URLs.
-export const encodeName = (name) =>
-  name.replace(/[\udc80-\udcff]|[^\udc80-\udcff]+/gu, (part) =>
-    /^[\udc80-\udcff]/u.test(part)
-      ? "%" + (part.charCodeAt(0) - 0xdc00).toString(16).toUpperCase()
-      : encodeURIComponent(part.toWellFormed?.() ?? part),
-  );
-
-// Percent-encode each path segment separately.
+/** Percent-encode each segment of a path. */
 export const encodePath = (path) => path.split("/").map(encodeName).join("/");
 
-function decodeBytes(run) {
+function decodeUtf8(escapes) {
+  try {
+    return decodeURIComponent(escapes);
+  } catch {
+    return null;
+  }
+}
+
+/** Decode the character or the invalid byte at `offset` in a run of escapes. */
+function decodeCharacter(escapes, offset) {
+  for (let bytes = 1; bytes <= UTF8_BYTES_MAX; bytes += 1) {
+    const character = decodeUtf8(escapes.slice(offset, offset + bytes * ESCAPE_LENGTH));
+    if (character) return { character, bytes };
+  }
+  const byte = parseInt(escapes.slice(offset + 1, offset + ESCAPE_LENGTH), 16);
+  return { character: String.fromCharCode(SURROGATE_OFFSET + byte), bytes: 1 };
+}
+
+function decodeInvalidUtf8(escapes) {
   let text = "";
-  for (let at = 0; at < run.length; ) {
-    let size = 12;
-    for (; size > 0; size -= 3) {
-      try {
-        text += decodeURIComponent(run.slice(at, at + size));
-        break;
-      } catch {
-        // Try a shorter sequence, or a single byte.
-      }
-    }
-    if (!size)
-      text += String.fromCharCode(0xdc00 + parseInt(run.slice(at + 1, at + 3), 16));
-    at += size || 3;
+  let offset = 0;
+  while (offset < escapes.length) {
+    const { character, bytes } = decodeCharacter(escapes, offset);
+    text += character;
+    offset += bytes * ESCAPE_LENGTH;
   }
   return text;
 }
 
+/** Undo `encodeName` or `encodePath`. A stray percent sign is kept. */
 export const decodePath = (text) =>
-  text.replace(/(%[0-9a-f]{2})+/gi, (run) => {
-    try {
-      return decodeURIComponent(run);
-    } catch {
-      return decodeBytes(run);
-    }
-  });
+  text.replace(/(%[0-9a-f]{2})+/gi, (run) => decodeUtf8(run) ?? decodeInvalidUtf8(run));
 
-export const query = (params) =>
+/** Encode URL parameters, except those that are missing, false or empty. */
+export const queryString = (params) =>
   Object.entries(params)
     .filter(([, value]) => value != null && value !== false && value !== "")
     .map(([name, value]) => `${name}=${encodeName(String(value))}`)
     .join("&");
 
-const withQuery = (path, params) => `${path}?${query(params)}`.replace(/\?$/, "");
+const withQuery = (path, params) => `${path}?${queryString(params)}`.replace(/\?$/, "");
 
-// Links within the UI. v2 paths start with a slash; v3 paths are the keys themselves.
+/** Functions that return the URL fragment of a screen. */
 export const link = {
-  keys: (root, path) =>
-    root === "v3" ? `#/v3/${encodePath(path)}` : `#/keys${encodePath(path)}`,
+  keys: (root, path) => `${root === "v3" ? "#/v3/" : "#/keys"}${encodePath(path)}`,
   cluster: (params = {}) => withQuery("#/cluster", params),
   events: (params = {}) => withQuery("#/events", params),
 };
 
-// A v3 directory ends in a slash, unlike a v2 directory. The v3 root is "".
+/** Go to a URL fragment. `replace` avoids a new entry in the browser's history. */
+export function navigate(hash, { replace = false } = {}) {
+  if (replace) location.replace(hash);
+  else location.hash = hash;
+}
+
+/** Return the path of a key space's top directory. */
 export const topOf = (root) => (root === "v3" ? "" : "/");
-export const parentOf = (root, path) =>
-  root === "v3"
-    ? path.slice(0, path.slice(0, -1).lastIndexOf("/") + 1)
-    : path.slice(0, path.lastIndexOf("/")) || "/";
-export const childOf = (root, path, { name, dir }) =>
-  root === "v3"
-    ? path + name + (dir ? "/" : "")
-    : `${path === "/" ? "" : path}/${name}`;
+
+/** Return the directory that contains a path. The top directory contains itself. */
+export function parentOf(root, path) {
+  if (root === "v3") return path.slice(0, path.slice(0, -1).lastIndexOf("/") + 1);
+  return path.slice(0, path.lastIndexOf("/")) || "/";
+}
+
+/** Return the path of a directory's child. */
+export function childOf(root, path, { name, dir }) {
+  if (root === "v3") return path + name + (dir ? "/" : "");
+  return `${path === "/" ? "" : path}/${name}`;
+}

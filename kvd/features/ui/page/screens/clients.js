@@ -28,7 +28,7 @@ const clientRow = (client) => [
 function Ranking({ seconds, clients, sort }) {
   if (!seconds) return html`<p class="dim">Measuring…</p>`;
   const rows = [...clients].sort((a, b) => b[sort] - a[sort]).map(clientRow);
-  return html`<${Table} label="Heaviest clients" words=${1} names=${NAMES} rows=${rows} />`;
+  return html`<${Table} label="Heaviest clients" textColumns=${1} headings=${NAMES} rows=${rows} />`;
 }
 
 function Clients({ me }) {

@@ -37,13 +37,13 @@ function Lists({ leases, locks, count, more }) {
   return html`<h2>Locks, semaphores and elections</h2>
     ${
       locks.length
-        ? html`<${Table} label="Locks" words=${3} names=${["Name", "Holders", "Next in line", "Waiters", "Fencing token"]} rows=${locks.map(lockRow)} />`
+        ? html`<${Table} label="Locks" textColumns=${3} headings=${["Name", "Holders", "Next in line", "Waiters", "Fencing token"]} rows=${locks.map(lockRow)} />`
         : none
     }
     <h2>Leases</h2>
     ${
       leases.length
-        ? html`<${Table} label="Leases" words=${2} names=${["ID", "Keys", "Expires in", "Granted TTL"]} rows=${leases.map(leaseRow)} />`
+        ? html`<${Table} label="Leases" textColumns=${2} headings=${["ID", "Keys", "Expires in", "Granted TTL"]} rows=${leases.map(leaseRow)} />`
         : none
     }
     ${rest(count - leases.length)}

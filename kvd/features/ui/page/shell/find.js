@@ -2,7 +2,7 @@
 
 import { stores } from "../data/keys.js";
 import { format } from "../lib/format.js";
-import { go, link } from "../lib/paths.js";
+import { link, navigate } from "../lib/paths.js";
 import { html, useEffect, useMemo, useRef, useState } from "../lib/preact.js";
 import { Icon } from "../widgets/controls.js";
 
@@ -86,7 +86,7 @@ export function Find({ root, roots }) {
     field.current.blur();
   };
   const enter = (choice = choices[at] ?? { path: `/${text}` }) => {
-    if (text) go(link.keys(root, choice.path));
+    if (text) navigate(link.keys(root, choice.path));
     leave();
   };
   useEffect(() => {

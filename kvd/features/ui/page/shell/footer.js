@@ -1,7 +1,7 @@
 import { api } from "../data/http.js";
 import { format } from "../lib/format.js";
 import { html, useEffect, useNow, useState } from "../lib/preact.js";
-import { keyboard } from "../widgets/keyboard.js";
+import { shortcuts } from "../widgets/keyboard.js";
 
 // If the member is unreachable, keep the page and link to the other members.
 export function UnreachableBanner({ me, since, others }) {
@@ -46,7 +46,7 @@ export function Footer({ me, status, live }) {
     <span>${title} <b>${format.number(status?.[field] ?? me[field])}</b></span>
     <span>${live}</span>
     <span class="keys-help">${
-      keyboard.on &&
+      shortcuts.areEnabled &&
       [
         ["/", "go to a key"],
         ["j k", "move"],

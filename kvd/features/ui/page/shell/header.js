@@ -35,7 +35,7 @@ export function Health({ status }) {
   </a>`;
 }
 
-export function Changes({ me, until, setUntil }) {
+export function EditSwitch({ me, until, setUntil }) {
   const seconds = Math.round((until - useNow()) / 1000);
   if (me.ui !== "edit" || !me.may_write) {
     return html`<span class="button plain wide" title="Editing is disabled"><${Icon} name="lock" />Read-only</span>`;

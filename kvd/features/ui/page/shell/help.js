@@ -1,35 +1,47 @@
-import { html, useEffect, useRef, useState } from "../lib/preact.js";
-import { screens } from "../lib/screens.js";
-import { keyboard } from "../widgets/keyboard.js";
+// The dialog that lists the keyboard shortcuts.
 
-const GENERAL = [
-  ["/", "go to a key"],
-  ["?", "help"],
-];
+import { html, useEffect, useRef } from "../lib/preact.js";
+import { Button } from "../widgets/controls.js";
+import { KeyCaps, shortcuts } from "../widgets/keyboard.js";
 
-export function Help({ close }) {
+function ShortcutList({ title, keys }) {
+  const renderShortcut = ([names, description]) => html`
+    <dt><${KeyCaps} keys=${names} /></dt>
+    <dd>${description}</dd>`;
+  return html`
+    <section>
+      <h2>${title}</h2>
+      <dl>${keys.map(renderShortcut)}</dl>
+    </section>`;
+}
+
+/** A modal dialog with the shortcuts of all `screens`, and a switch to disable them. */
+export function Help({ screens, onClose }) {
   const dialog = useRef(null);
-  const [on, setOn] = useState(keyboard.on);
   useEffect(() => dialog.current.showModal(), []);
-  const turn = () => {
-    keyboard.on = !on;
-    setOn(!on);
+  const toggle = (event) => {
+    shortcuts.areEnabled = event.target.checked;
   };
-  const rows = [
-    ...GENERAL,
+  const globalKeys = [
+    ["/", "go to a key"],
+    ["?", "help"],
     ...screens.map(({ hotkey, title }) => [`g ${hotkey}`, title]),
   ];
-  const part = (title, keys) => html`<section>
-    <h2>${title}</h2>
-    <dl>
-      ${keys.map(([key, does]) => [html`<dt>${key.split(" ").map((name) => html`<kbd>${name}</kbd> `)}</dt>`, html`<dd>${does}</dd>`])}
-    </dl>
-  </section>`;
-  return html`<dialog ref=${dialog} class="help" aria-label="Keyboard shortcuts" onClose=${close}>
-    ${part("Global", rows)} ${screens.filter(({ keys }) => keys?.length).map(({ title, keys }) => part(title, keys))}
-    <footer>
-      <label><input type="checkbox" checked=${on} onChange=${turn} /> Enable keyboard shortcuts</label>
-      <button class="button" onClick=${() => dialog.current.close()}>Close</button>
-    </footer>
-  </dialog>`;
+  return html`
+    <dialog
+      ref=${dialog}
+      class="help"
+      aria-label="Keyboard shortcuts"
+      onClose=${onClose}
+    >
+      <${ShortcutList} title="Global" keys=${globalKeys} />
+      ${screens.map((screen) => screen.keys && html`<${ShortcutList} ...${screen} />`)}
+      <footer>
+        <label>
+          <input type="checkbox" checked=${shortcuts.areEnabled} onChange=${toggle} />
+          ${" Enable keyboard shortcuts"}
+        </label>
+        <${Button} onClick=${() => dialog.current.close()}>Close<//>
+      </footer>
+    </dialog>`;
 }

@@ -1,32 +1,32 @@
-import { decodePath, topOf } from "../lib/paths.js";
-import { useLayoutEffect, useState } from "../lib/preact.js";
+// The route, which is kept in the URL fragment so that every view can be shared.
 
-// "#/keys/a/b?c=d" -> {name: "keys", root: "v2", path: "/a/b", params: {c: "d"}}
-// Without a path, the root is `home`, the API that has the user's keys.
-export function readRoute(hash, home) {
-  const [, name, path, query] = /^#\/([^/?]*)([^?]*)\??(.*)$/.exec(hash) ?? [
-    "",
-    "keys",
-    "",
-    "",
-  ];
-  const pairs = query.split("&").filter(Boolean);
-  const params = Object.fromEntries(
-    pairs.map((pair) => /^([^=]*)=?(.*)$/s.exec(pair).slice(1).map(decodePath)),
-  );
-  if (name === "v3")
-    return { name: "keys", root: "v3", path: decodePath(path.slice(1)), params };
-  return path
-    ? { name, root: "v2", path: decodePath(path).replace(/(.)\/$/s, "$1"), params }
-    : { name, root: home, path: topOf(home), params };
+import { decodePath, topOf } from "../lib/paths.js";
+import { useEventListener, useState } from "../lib/preact.js";
+
+function readParam(pair) {
+  const [, name, value] = /^([^=]*)=?(.*)$/s.exec(pair);
+  return [decodePath(name), decodePath(value)];
 }
 
+/**
+ * Parse a URL fragment. Without a path, the route leads to the top of `defaultRoot`.
+ *
+ * "#/keys/a/b?c=d" gives `{name: "keys", root: "v2", path: "/a/b", params: {c: "d"}}`.
+ */
+export function readRoute(hash, defaultRoot) {
+  const match = /^#\/(?<name>[^/?]*)(?<path>[^?]*)\??(?<query>.*)$/.exec(hash);
+  const { name = "keys", path = "", query = "" } = match?.groups ?? {};
+  const params = Object.fromEntries(query.split("&").filter(Boolean).map(readParam));
+  if (name === "v3") {
+    return { name: "keys", root: "v3", path: decodePath(path.slice(1)), params };
+  }
+  if (!path) return { name, root: defaultRoot, path: topOf(defaultRoot), params };
+  return { name, root: "v2", path: decodePath(path).replace(/(.)\/$/s, "$1"), params };
+}
+
+/** Return the URL fragment, and render again when it changes. */
 export function useHash() {
   const [hash, setHash] = useState(location.hash);
-  useLayoutEffect(() => {
-    const update = () => setHash(location.hash);
-    addEventListener("hashchange", update);
-    return () => removeEventListener("hashchange", update);
-  }, []);
+  useEventListener(window, "hashchange", () => setHash(location.hash));
   return hash;
 }

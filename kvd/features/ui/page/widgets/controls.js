@@ -1,14 +1,28 @@
+// Icons, buttons, and shell commands that the user can copy.
+
 import { encodeName } from "../lib/paths.js";
-import { html, useEffect, useState } from "../lib/preact.js";
+import { html, useState, useTimer } from "../lib/preact.js";
 
-export const Icon = ({ name, class: more = "" }) =>
-  html`<svg class=${`icon ${more}`} aria-hidden="true"><use href=${`#i-${name}`} /></svg>`;
+const COPIED_MS = 1500;
 
-// Copy text by selecting a field, because the Clipboard API requires HTTPS.
-export async function copy(text) {
+/** A decorative icon from the sprite in index.html. */
+export const Icon = ({ name, class: className = "" }) => html`
+  <svg class="icon ${className}" aria-hidden="true"><use href="#i-${name}" /></svg>`;
+
+/** A button that does not submit its form. */
+export const Button = ({ children, ...attributes }) => html`
+  <button type="button" class="button" ...${attributes}>${children}</button>`;
+
+/** One of several alternative links, of which one is current. */
+export const ChoiceLink = ({ href, isCurrent, children }) => html`
+  <a href=${href} aria-current=${isCurrent ? "true" : null}>${children}</a>`;
+
+/** Copy text to the clipboard. */
+export async function copyText(text) {
   try {
     await navigator.clipboard.writeText(text);
   } catch {
+    // The Clipboard API requires HTTPS.
     const field = document.createElement("textarea");
     field.value = text;
     (document.querySelector("dialog[open]") ?? document.body).append(field);
@@ -18,31 +32,35 @@ export async function copy(text) {
   }
 }
 
-export function Copy({ text, children = "Copy", class: look = "button" }) {
-  const [done, setDone] = useState(false);
-  useEffect(() => {
-    const timer = done && setTimeout(() => setDone(false), 1500);
-    return () => clearTimeout(timer);
-  }, [done]);
-  return html`<button class=${look} onClick=${() => copy(text).then(() => setDone(true))}>
-    ${done ? "Copied" : children}
-  </button>`;
+/** A button that copies `text`, and briefly confirms that. */
+export function CopyButton({ text, children = "Copy", ...attributes }) {
+  const [isCopied, setCopied] = useState(false);
+  const resetTimer = useTimer(() => setCopied(false), COPIED_MS);
+  const copy = async () => {
+    await copyText(text);
+    setCopied(true);
+    resetTimer.restart();
+  };
+  return html`
+    <${Button} onClick=${copy} ...${attributes}>${isCopied ? "Copied" : children}<//>`;
 }
 
-export const base = new URL("..", location.href).href;
-
-// Quote a shell argument. Pasted control characters could start another command.
-export function quoted(text) {
+function quoteWord(text) {
+  if (/^[\w@%+=:,./-]+$/.test(text)) return text;
+  // Pasted control characters could start another command.
   const escaped = text
     .replace(/[\\']/g, "\\$&")
-    .replace(/\p{C}/gu, (part) => encodeName(part).replaceAll("%", "\\x"));
-  const word = /^[\w@%+=:,./-]+$/.test(text)
-    ? text
-    : `${escaped === text ? "" : "$"}'${escaped}'`;
-  return text[0] === "-" ? `-- ${word}` : word;
+    .replace(/\p{C}/gu, (character) => encodeName(character).replaceAll("%", "\\x"));
+  return escaped === text ? `'${text}'` : `$'${escaped}'`;
 }
 
-export function Command({ text }) {
-  const parts = text.split(/(?=[/ ])/).map((part) => [part, html`<wbr />`]);
-  return html`<code class="copy">${parts}<${Copy} text=${text} class="button plain" /></code>`;
-}
+/** Quote the last argument of a shell command, so that it is not taken as an option. */
+export const shellQuote = (text) =>
+  (text.startsWith("-") ? "-- " : "") + quoteWord(text);
+
+/** A shell command with a Copy button. Lines break before slashes and spaces. */
+export const Command = ({ text }) => html`
+  <code class="copy">
+    ${text.split(/(?=[/ ])/).map((part) => html`${part}<wbr />`)}
+    <${CopyButton} text=${text} class="button plain" />
+  </code>`;

@@ -1,41 +1,56 @@
-import { useLayoutEffect, useRef } from "../lib/preact.js";
+// Keyboard shortcuts.
 
-// Keyboard shortcut handlers. The most recently mounted takes precedence.
-const listeners = [];
-export const keyboard = {
-  get on() {
-    return localStorage.getItem("kvd-keys") !== "off";
+import { html, useLatest, useLayoutEffect } from "../lib/preact.js";
+
+const STORAGE_KEY = "kvd-keys";
+const SEQUENCE_START = "g";
+
+// Refs to the actions of mounted components. The most recently mounted comes first.
+const bindings = [];
+let previousKey = "";
+
+/** The user's setting for shortcuts, which the browser remembers. */
+export const shortcuts = {
+  get areEnabled() {
+    return localStorage.getItem(STORAGE_KEY) !== "off";
   },
-  set on(value) {
-    localStorage.setItem("kvd-keys", value ? "on" : "off");
+  set areEnabled(value) {
+    localStorage.setItem(STORAGE_KEY, value ? "on" : "off");
   },
 };
 
-// While mounted, call `actions[key]` for keys pressed outside input fields. A two-key sequence is
-// written "g k".
-export function useKeys(actions) {
-  const newest = useRef(actions);
-  newest.current = actions;
-  // useEffect would run after the next paint, and keys pressed until then would be lost.
+/** Call `actions[key]` for keys pressed outside fields. "g k" is a key sequence. */
+export function useShortcuts(actions) {
+  const latestActions = useLatest(actions);
+  // useEffect would run after the next paint, and lose the keys pressed until then.
   useLayoutEffect(() => {
-    listeners.unshift(newest);
-    return () => listeners.splice(listeners.indexOf(newest), 1);
+    bindings.unshift(latestActions);
+    return () => bindings.splice(bindings.indexOf(latestActions), 1);
   }, []);
 }
 
-let before = "";
+const hasModifier = (event) => event.ctrlKey || event.altKey || event.metaKey;
+
+/** Return a keydown listener that calls `actions[key]` while its element has focus. */
+export const keyHandler = (actions) => (event) => {
+  const action = actions[event.key];
+  if (!action || hasModifier(event) || event.target !== event.currentTarget) return;
+  event.preventDefault();
+  action();
+};
+
+/** The keys of a shortcut such as "g k". */
+export const KeyCaps = ({ keys }) =>
+  keys.split(" ").map((name) => html`<kbd>${name}</kbd> `);
+
+const findAction = (keys) => bindings.map(({ current }) => current[keys]).find(Boolean);
+
 addEventListener("keydown", (event) => {
-  const typing = event.target.closest?.("input, textarea, select, dialog");
-  if (typing || event.ctrlKey || event.altKey || event.metaKey || !keyboard.on) return;
-  const names = before ? [`${before} ${event.key}`, event.key] : [event.key];
-  before = event.key === "g" ? "g" : "";
-  for (const name of names) {
-    const action = listeners.map((actions) => actions.current[name]).find(Boolean);
-    if (action) {
-      event.preventDefault();
-      before = "";
-      action(event);
-      return;
-    }
-  }
+  const isTyping = event.target.closest?.("input, textarea, select, dialog");
+  if (isTyping || hasModifier(event) || !shortcuts.areEnabled) return;
+  const action = findAction(`${previousKey} ${event.key}`) ?? findAction(event.key);
+  previousKey = event.key === SEQUENCE_START ? event.key : "";
+  if (!action) return;
+  event.preventDefault();
+  action();
 });

@@ -1,101 +1,114 @@
+// The table of members, and the sidebar with warnings, cluster events and facts.
+
 import { format } from "../../lib/format.js";
 import { html } from "../../lib/preact.js";
-import { Table } from "../../widgets/table.js";
-import { milliseconds } from "./charts.js";
-import { MINUTE, stretch } from "./time-range.js";
+import { Facts, Table } from "../../widgets/table.js";
+import { milliseconds } from "./metrics.js";
+import { fixedRangeLink, MINUTE } from "./time-range.js";
 
-const STATES = {
-  unreachable: ["unreachable", "gone"],
-  leader: ["leader", "lead"],
-  follower: ["follower", ""],
-  learner: ["learner", ""],
-  starting: ["starting", ""],
-  leaderless: ["no leader", ""],
+const STATE_CLASSES = { leader: "tag lead", unreachable: "tag gone" };
+const EVENT_ZOOM_MS = 5 * MINUTE;
+
+const formatLatency = (ms) => (ms == null ? "" : milliseconds(ms).join(" "));
+
+const COLUMNS = {
+  Version: (member) => member.version,
+  Applied: (member) => format.number(member.applied),
+  Lag: (member) => format.number(member.lag),
+  fsync: (member) => formatLatency(member.fsync_ms),
+  "Round trip": (member) => formatLatency(member.round_trip_ms),
+  Watches: (member) => format.number(member.watches),
+  Memory: (member) => format.bytes(member.memory),
+  "Disk free": (member) => format.bytes(member.disk_free),
+  Uptime: (member) => format.duration(member.uptime),
 };
 
-function State({ state, since, catching_up: catching, leader }) {
-  const [word, look] = STATES[
-    state === "follower" && !leader ? "leaderless" : state
-  ] ?? [state, ""];
+const CatchUp = ({ done, of: total }) => html`
+  <span class="dim"> ${format.number(done)} of ${format.number(total)} entries</span>`;
+
+function MemberState({ member, leader }) {
+  const { state, since, catching_up: progress } = member;
   const title = since ? `Since ${format.moment(since)}` : null;
-  return html`<span class=${`tag ${look}`} title=${title}>${word}</span>
-    ${catching && html` <span class="dim">${format.number(catching.done)} of ${format.number(catching.of)} entries</span>`}`;
+  const isLeaderless = state === "leaderless" || (state === "follower" && !leader);
+  return html`
+    <span class=${STATE_CLASSES[state] ?? "tag"} title=${title}>
+      ${isLeaderless ? "no leader" : state}
+    </span>
+    ${progress && html`<${CatchUp} ...${progress} />`}`;
 }
 
-const time = (value) => (value == null ? "" : milliseconds(value).join(" "));
-
-const COLUMNS = [
-  ["Version", ({ version }) => version],
-  ["Applied", ({ applied }) => format.number(applied)],
-  ["Lag", ({ lag }) => format.number(lag)],
-  ["fsync", ({ fsync_ms: fsync }) => time(fsync)],
-  ["Round trip", ({ round_trip_ms: trip }) => time(trip)],
-  ["Watches", ({ watches }) => format.number(watches)],
-  ["Memory", ({ memory }) => format.bytes(memory)],
-  ["Disk free", ({ disk_free: free }) => format.bytes(free)],
-  ["Uptime", ({ uptime }) => format.duration(uptime)],
-];
-
+/** A table with the state and the latest metrics of each member. */
 export function Members({ members, leader }) {
+  const headings = ["Member", "State", ...Object.keys(COLUMNS)];
   const rows = members.map((member) => [
     html`<b>${member.name}</b> <span class="dim mono">${member.address}</span>`,
-    html`<${State} ...${member} leader=${leader} />`,
-    ...COLUMNS.map(([, text]) => text(member)),
+    html`<${MemberState} member=${member} leader=${leader} />`,
+    ...Object.values(COLUMNS).map((formatCell) => formatCell(member)),
   ]);
-  const names = ["Member", "State", ...COLUMNS.map(([name]) => name)];
-  return html`<${Table} label="Members" words=${2} names=${names} rows=${rows} />`;
+  return html`
+    <${Table} label="Members" headings=${headings} textColumns=${2} rows=${rows} />`;
 }
 
-const ClusterEvent = ({ time, text }) => html`<li>
-  <a href=${stretch(time - 5 * MINUTE, time + 5 * MINUTE)} title="Zoom to this time"><time>${format.when(time)}</time></a>
-  <span>${text}</span>
-</li>`;
+function Findings({ findings, health }) {
+  if (!findings.length) return null;
+  const renderFinding = ({ level, title, text }) => html`
+    <li class=${level === "problem" ? "bad" : ""}><b>${title}</b>${text}</li>`;
+  return html`
+    <section>
+      <h2>${health.state === "critical" ? "Recommended actions" : "Warnings"}</h2>
+      <ul class="advice">${findings.map(renderFinding)}</ul>
+    </section>`;
+}
 
-// Writes fail when the v3 store reaches its quota. A negative quota means no limit.
-const StoreSize = ({ size, quota }) =>
-  quota > 0
-    ? html`${format.bytes(size)} of ${format.bytes(quota)}
-        <meter aria-label="Quota used" value=${size / quota} low="0.8" high="0.95" optimum="0" />`
-    : format.bytes(size);
+function ClusterEvents({ events }) {
+  if (!events.length) return html`<p class="dim">No events in this time range.</p>`;
+  const items = events.map(({ time, text }) => {
+    const href = fixedRangeLink(time - EVENT_ZOOM_MS, time + EVENT_ZOOM_MS);
+    return html`
+      <li>
+        <a href=${href} title="Zoom to this time"><time>${format.when(time)}</time></a>
+        <span>${text}</span>
+      </li>`;
+  });
+  return html`<ol class="cluster-events">${items}</ol>`;
+}
 
-export function Aside({ cluster: { health, findings, events, cluster } }) {
+/** The size of the v3 store. A negative quota means that there is no limit. */
+function StoreSize({ size, quota }) {
+  if (!quota || quota < 0) return format.bytes(size);
+  const used = size / quota;
+  return html`
+    ${format.bytes(size)} of ${format.bytes(quota)}
+    <meter aria-label="Quota used" value=${used} low="0.8" high="0.95" optimum="0" />`;
+}
+
+function ClusterFacts({ cluster }) {
+  const { backup } = cluster;
   const facts = [
     ["ID", html`<span class="mono">${cluster.id}</span>`],
     ["Keys", format.number(cluster.keys)],
     ["v2 index", format.number(cluster.index)],
     ["v3 revision", format.number(cluster.revision)],
-    [
-      "Last backup",
-      cluster.backup &&
-        (cluster.backup.last ? format.when(cluster.backup.last) : "none yet"),
-    ],
-    ["Backup lag", cluster.backup && `${Math.round(cluster.backup.lag / 1000)} s`],
-    ["v3 store", html`<${StoreSize} ...${cluster} />`],
+    ["Last backup", backup && (backup.last ? format.when(backup.last) : "none yet")],
+    ["Backup lag", backup && `${Math.round(backup.lag / 1000)} s`],
+    ["v3 store", html`<${StoreSize} size=${cluster.size} quota=${cluster.quota} />`],
     ["Version", `kvd ${cluster.version}, etcd ${cluster.etcd_version}`],
   ];
-  const fact = ([name, value]) =>
-    value && [html`<dt>${name}</dt>`, html`<dd>${value}</dd>`];
-  return html`<aside class="aside scroll" aria-label="Warnings and cluster events">
-    ${
-      findings.length > 0 &&
-      html`<section>
-      <h2>${health.state === "critical" ? "Recommended actions" : "Warnings"}</h2>
-      <ul class="advice">
-        ${findings.map(({ level, title, text }) => html`<li class=${level === "problem" ? "bad" : ""}><b>${title}</b>${text}</li>`)}
-      </ul>
-    </section>`
-    }
-    <section>
-      <h2>Cluster events</h2>
-      ${
-        events.length > 0
-          ? html`<ol class="cluster-events">${events.map((event) => html`<${ClusterEvent} ...${event} />`)}</ol>`
-          : html`<p class="dim">No events in this time range.</p>`
-      }
-    </section>
-    <section>
-      <h2>Cluster</h2>
-      <dl class="facts">${facts.map(fact)}</dl>
-    </section>
-  </aside>`;
+  return html`<${Facts} facts=${facts} />`;
+}
+
+/** The sidebar for a response of the `cluster` endpoint. */
+export function ClusterSidebar({ cluster: { health, findings, events, cluster } }) {
+  return html`
+    <aside class="aside scroll" aria-label="Warnings and cluster events">
+      <${Findings} findings=${findings} health=${health} />
+      <section>
+        <h2>Cluster events</h2>
+        <${ClusterEvents} events=${events} />
+      </section>
+      <section>
+        <h2>Cluster</h2>
+        <${ClusterFacts} cluster=${cluster} />
+      </section>
+    </aside>`;
 }

@@ -1,15 +1,16 @@
 // The Cluster screen: the health summary, state histories, charts and members.
 
 import { api } from "../../data/http.js";
-import { memberTime } from "../../lib/format.js";
-import { go } from "../../lib/paths.js";
+import { format, memberTime } from "../../lib/format.js";
+import { navigate } from "../../lib/paths.js";
 import { html, useEffect, useState } from "../../lib/preact.js";
 import { registerScreen } from "../../lib/screens.js";
-import { useKeys } from "../../widgets/keyboard.js";
+import { useShortcuts } from "../../widgets/keyboard.js";
 import { Waiting } from "../../widgets/status.js";
-import { Charts, Numbers } from "./charts.js";
-import { Aside, Members } from "./details.js";
-import { LENGTHS, lengthLink, MINUTE, minute, readRange } from "./time-range.js";
+import { Charts } from "./charts.js";
+import { ClusterSidebar, Members } from "./details.js";
+import { ChartTable } from "./metrics.js";
+import { MINUTE, RANGES, readRange, recentRangeLink } from "./time-range.js";
 
 // Poll the cluster endpoint for a time range: {cluster, problem}.
 function useCluster(params, health) {
@@ -19,7 +20,7 @@ function useCluster(params, health) {
     const controller = new AbortController();
     const { last, ...range } = readRange(params);
     const length = last
-      ? LENGTHS.find(([name]) => name === last)[2]
+      ? RANGES.find(({ name }) => name === last).ms
       : range.to - range.from;
     let timer;
     let since = 0;
@@ -62,16 +63,16 @@ function HealthSummary({ cluster: { health, leader }, params }) {
   const { last } = readRange(params);
   const lead =
     leader?.since &&
-    `${leader.name} has been the leader since ${minute(leader.since)} (term ${leader.term}).`;
+    `${leader.name} has been the leader since ${format.minute(leader.since)} (term ${leader.term}).`;
   return html`<header class="headline">
     <div aria-live="polite">
       <h1 class=${health.state}>${health.title}</h1>
       <p>${[health.advice, lead].filter(Boolean).join(" ")}</p>
     </div>
     <nav class="choice" aria-label="Time range">
-      ${LENGTHS.map(
-        ([name, title]) =>
-          html`<a href=${lengthLink(name)} aria-current=${name === last ? "true" : null}>${title}</a>`,
+      ${RANGES.map(
+        ({ name, title }) =>
+          html`<a href=${recentRangeLink(name)} aria-current=${name === last ? "true" : null}>${title}</a>`,
       )}
     </nav>
   </header>`;
@@ -79,9 +80,12 @@ function HealthSummary({ cluster: { health, leader }, params }) {
 
 function Cluster({ route, status }) {
   const { cluster, live, problem } = useCluster(route.params, status?.health?.title);
-  useKeys(
+  useShortcuts(
     Object.fromEntries(
-      LENGTHS.map(([name], at) => [String(at + 1), () => go(lengthLink(name))]),
+      RANGES.map(({ name }, at) => [
+        String(at + 1),
+        () => navigate(recentRangeLink(name)),
+      ]),
     ),
   );
   return html`<main class="screen" id="cluster" aria-label="Cluster">
@@ -89,19 +93,19 @@ function Cluster({ route, status }) {
       ${
         cluster && [
           html`<${HealthSummary} cluster=${cluster} params=${route.params} />`,
-          html`<${Charts} cluster=${cluster} live=${live} />`,
+          html`<${Charts} cluster=${cluster} endsNow=${live} />`,
           html`<${Members} ...${cluster} />`,
-          html`<${Numbers} series=${cluster.series} />`,
+          html`<${ChartTable} series=${cluster.series} />`,
         ]
       }
       ${!cluster && problem && html`<p role="alert">${problem.message}</p>`}
       ${!cluster && !problem && html`<${Waiting} />`}
     </div>
-    ${cluster && html`<${Aside} cluster=${cluster} />`}
+    ${cluster && html`<${ClusterSidebar} cluster=${cluster} />`}
   </main>`;
 }
 
-const keys = LENGTHS.map(([, title], at) => [String(at + 1), `show ${title}`]);
+const keys = RANGES.map(({ title }, at) => [String(at + 1), `show ${title}`]);
 registerScreen({
   name: "cluster",
   title: "Cluster",

@@ -1,40 +1,76 @@
+// The time range of the charts. Times are milliseconds since the epoch.
+
 import { format, memberTime } from "../../lib/format.js";
 import { link } from "../../lib/paths.js";
 
+/** One minute in milliseconds. */
 export const MINUTE = 60_000;
 const HOUR = 60 * MINUTE;
-export const LENGTHS = [
-  ["10min", "10 min", 10 * MINUTE],
-  ["1h", "1 hour", HOUR],
-  ["6h", "6 hours", 6 * HOUR],
-  ["1d", "1 day", 24 * HOUR],
+const RANGE_MS_MIN = 10_000;
+const TICKS_MAX = 8;
+const TICK_MINUTES = [1 / 6, 0.5, 1, 2, 5, 10, 15, 30, 60];
+const TICK_HOURS = [2, 3, 4, 6, 12, 24, 48];
+const TICK_STEPS = [
+  ...TICK_MINUTES.map((minutes) => minutes * MINUTE),
+  ...TICK_HOURS.map((hours) => hours * HOUR),
+];
+
+/** The ranges that end now. `name` appears in the URL. */
+export const RANGES = [
+  { name: "10min", title: "10 min", ms: 10 * MINUTE },
+  { name: "1h", title: "1 hour", ms: HOUR },
+  { name: "6h", title: "6 hours", ms: 6 * HOUR },
+  { name: "1d", title: "1 day", ms: 24 * HOUR },
 ];
 const DEFAULT_RANGE = "1h";
 
-// Parse a time from the URL: "2026-12-20T19:35:00Z", or "19:35" for the latest such time.
+/** Parse "2026-12-20T19:35:00Z", or "19:35" for the latest such time. */
 function readTime(text, now) {
-  if (!/^\d?\d:\d\d/.test(text ?? "")) return Date.parse(text ?? "") || null;
+  if (!/^\d?\d:\d\d/.test(text)) return Date.parse(text) || null;
   const [hour, minutes, seconds = 0] = text.split(":").map(Number);
   const time = new Date(now).setHours(hour, minutes, seconds, 0);
   return time > now ? time - 24 * HOUR : time;
 }
 
-// Parse the time range from the URL: {last} or {from, to}.
-export function readRange({ last, from, to }, now = memberTime()) {
-  const begin = readTime(from, now);
-  if (begin)
-    return { from: begin, to: Math.max(begin + 10_000, readTime(to, now) ?? now) };
-  return { last: LENGTHS.some(([name]) => name === last) ? last : DEFAULT_RANGE };
+/** Parse URL parameters into `{from, to}`, or into `{last}`, a name in `RANGES`. */
+export function readRange({ last, from = "", to = "" }) {
+  const now = memberTime();
+  const start = readTime(from, now);
+  if (start) {
+    const end = readTime(to, now) ?? now;
+    return { from: start, to: Math.max(start + RANGE_MS_MIN, end) };
+  }
+  return { last: RANGES.some(({ name }) => name === last) ? last : DEFAULT_RANGE };
 }
 
-// Format as "19:41", with the date if it is not today.
-export const minute = (ms) => format.moment(ms).replace(/:\d\d$/, "");
-
-// Link to a time range, in UTC so that it can be shared.
-export function stretch(from, to) {
-  const stamp = (ms) => new Date(ms).toISOString().replace(/\.\d+/, "");
-  return `${link.cluster()}?from=${stamp(from)}&to=${stamp(to)}`;
+/** Return the link to a fixed range, in UTC so that it can be shared. */
+export function fixedRangeLink(from, to) {
+  const timestamp = (ms) => new Date(ms).toISOString().replace(/\.\d+/, "");
+  return `${link.cluster()}?from=${timestamp(from)}&to=${timestamp(to)}`;
 }
 
-export const lengthLink = (name) =>
+/** Return the link to the range in `RANGES` that has this name. */
+export const recentRangeLink = (name) =>
   link.cluster(name === DEFAULT_RANGE ? {} : { last: name });
+
+/** Return conversions between times and fractions of a chart's width. */
+export const timeScale = (from, to) => ({
+  from,
+  to,
+  fractionOf: (time) => (time - from) / (to - from),
+  timeAt: (fraction) => Math.round(from + fraction * (to - from)),
+});
+
+/** Return `{time, label}` for a few times that are round in the browser's time zone. */
+export function axisTicks({ from, to }) {
+  const step =
+    TICK_STEPS.find((ms) => (to - from) / ms <= TICKS_MAX) ?? TICK_STEPS.at(-1);
+  const zoneOffset = new Date(from).getTimezoneOffset() * MINUTE;
+  const first = Math.ceil((from - zoneOffset) / step) * step + zoneOffset;
+  const ticks = [];
+  for (let time = first; time < to; time += step) {
+    const clock = format.clock(time);
+    ticks.push({ time, label: step < MINUTE ? clock : clock.slice(0, "00:00".length) });
+  }
+  return ticks;
+}

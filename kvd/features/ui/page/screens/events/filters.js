@@ -1,5 +1,5 @@
 import { format } from "../../lib/format.js";
-import { go, link, topOf } from "../../lib/paths.js";
+import { link, navigate, topOf } from "../../lib/paths.js";
 import {
   html,
   useEffect,
@@ -48,7 +48,7 @@ export function EventFilters({ params, roots, held, waiting, turn, earlier }) {
   latest.current = params;
   useLayoutEffect(() => () => clearTimeout(timer.current), [params.root]);
   const show = (more) =>
-    go(address({ ...latest.current, at: null, ...more }), { replace: true });
+    navigate(address({ ...latest.current, at: null, ...more }), { replace: true });
   const type = ({ target: { value } }) => {
     setText(value);
     clearTimeout(timer.current);

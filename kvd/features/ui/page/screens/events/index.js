@@ -2,10 +2,10 @@
 
 import { follow, REPLAYED } from "../../data/watch.js";
 import { memberTime } from "../../lib/format.js";
-import { go } from "../../lib/paths.js";
+import { navigate } from "../../lib/paths.js";
 import { html, useEffect, useMemo, useRef, useState } from "../../lib/preact.js";
 import { registerScreen } from "../../lib/screens.js";
-import { useKeys } from "../../widgets/keyboard.js";
+import { useShortcuts } from "../../widgets/keyboard.js";
 import { ReadablePaths } from "../../widgets/status.js";
 import { address, EventFilters, readParams } from "./filters.js";
 import { ChangeList, ROW } from "./list.js";
@@ -128,9 +128,9 @@ function Events({ route, me, status }) {
     if (!held) return;
     setOpen(null);
     scroller().scrollTop = 0;
-    go(address({ ...params, at: null }), { replace: true });
+    navigate(address({ ...params, at: null }), { replace: true });
   };
-  useKeys({ p: toggle });
+  useShortcuts({ p: toggle });
 
   const hasEarlier = !at && back < present && total < ROWS_MAX && !rows.at(-1)?.note;
   const earlier = hasEarlier && (() => (setPaused(false), setBack(back * 5)));

@@ -2,9 +2,9 @@ import { format } from "../../lib/format.js";
 import { compareLines, linesOf } from "../../lib/lines.js";
 import { link } from "../../lib/paths.js";
 import { html, useLayoutEffect, useRef, useState } from "../../lib/preact.js";
-import { useKeys } from "../../widgets/keyboard.js";
+import { useShortcuts } from "../../widgets/keyboard.js";
 import { Diff } from "../../widgets/value.js";
-import { useWindow } from "../../widgets/virtual-list.js";
+import { useVirtualList } from "../../widgets/virtual-list.js";
 
 const keyOf = (row) => `${row.index} ${row.note ?? row.path}`;
 
@@ -86,7 +86,7 @@ function Details({ row, slots, measure }) {
       ${
         hasOmittedValue(row)
           ? html`<p class="dim">Not shown: ${sizes.filter(Boolean).join(", ")}.</p>`
-          : !dir && html`<${Diff} old=${old} now=${now} />`
+          : !dir && html`<${Diff} before=${old} after=${now} />`
       }
       <p class="on"><a href=${link.keys(root, path)}>Go to this key</a></p>
     </div>
@@ -109,7 +109,11 @@ export function ChangeList({ root, rows, open, turn, ...on }) {
   const [current, setCurrent] = useState(null);
   const at = rows.indexOf(open);
   const slots = at < 0 ? 0 : height;
-  const [list, from, to] = useWindow(rows.length + slots, ROW);
+  const {
+    listRef: list,
+    first: from,
+    end: to,
+  } = useVirtualList(rows.length + slots, ROW);
   const rowAt = (slot) => (at < 0 || slot <= at ? slot : Math.max(at, slot - slots));
   const slotOf = (row) => row + (row > at ? slots : 0);
   const [first, last] = [rowAt(from), rowAt(to - 1) + 1];
@@ -148,7 +152,7 @@ export function ChangeList({ root, rows, open, turn, ...on }) {
     event.preventDefault();
     keys[event.key]();
   };
-  useKeys({ j: move(1), k: move(-1) });
+  useShortcuts({ j: move(1), k: move(-1) });
 
   const line = (row, number) => {
     const kind = row.note ? "note" : "one";

@@ -1,13 +1,13 @@
 import { format, memberTime } from "../../lib/format.js";
 import { parentOf } from "../../lib/paths.js";
 import { html, useNow } from "../../lib/preact.js";
-import { Command, quoted } from "../../widgets/controls.js";
+import { Command, shellQuote } from "../../widgets/controls.js";
 import { address } from "./filters.js";
 
 const terminal = ({ root, below }, index) =>
   root === "v2"
-    ? `kvctl --api 2 watch --recursive --forever --after-index ${index} ${quoted(below)}`
-    : `kvctl watch --prefix --rev ${index + 1} ${quoted(below)}`;
+    ? `kvctl --api 2 watch --recursive --forever --after-index ${index} ${shellQuote(below)}`
+    : `kvctl watch --prefix --rev ${index + 1} ${shellQuote(below)}`;
 
 function Busiest({ root, rows }) {
   const counts = new Map();

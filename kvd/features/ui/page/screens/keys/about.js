@@ -1,17 +1,17 @@
 import { format } from "../../lib/format.js";
-import { link } from "../../lib/paths.js";
+import { CLIENT_URL, link } from "../../lib/paths.js";
 import { html, useEffect, useNow } from "../../lib/preact.js";
-import { base, Command, quoted } from "../../widgets/controls.js";
+import { Command, shellQuote } from "../../widgets/controls.js";
 import { isOutdated, lifetime } from "../../widgets/status.js";
 import { inside } from "./entries.js";
 
 function commands(root, path, dir) {
   if (root === "v3")
-    return [`kvctl get ${dir ? "--prefix --keys-only " : ""}${quoted(path)}`];
-  const address = base + `v2/keys${link.keys(root, path).slice("#/keys".length)}`;
+    return [`kvctl get ${dir ? "--prefix --keys-only " : ""}${shellQuote(path)}`];
+  const address = CLIENT_URL + `v2/keys${link.keys(root, path).slice("#/keys".length)}`;
   return [
-    `kvctl --api 2 ${dir ? "ls" : "get"} ${quoted(path)}`,
-    `curl ${quoted(address)}`,
+    `kvctl --api 2 ${dir ? "ls" : "get"} ${shellQuote(path)}`,
+    `curl ${shellQuote(address)}`,
   ];
 }
 

@@ -3,7 +3,7 @@ import { arrayOf } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
 import { isJson } from "../../lib/lines.js";
 import { html, useState } from "../../lib/preact.js";
-import { Diff, describeValue, Value, VIEWS } from "../../widgets/value.js";
+import { Diff, describeValue, HexDump, Value, VIEWS } from "../../widgets/value.js";
 import { HISTORY_MAX } from "./entry.js";
 
 function Change({ change, restore }) {
@@ -28,7 +28,7 @@ function Change({ change, restore }) {
               .filter((size) => size != null)
               .map(format.bytes)
               .join(" → ")}</p>`
-          : html`<${Diff} old=${old} now=${now} max=${12} />`
+          : html`<${Diff} before=${old} after=${now} linesMax=${12} />`
       }
       ${restore && now != null && html`<button class="button plain" onClick=${() => restore(now)}>Restore</button>`}
     </div>
@@ -81,7 +81,7 @@ export function Content({ entry, fresh }) {
         <span class="dim">${entry.text ? "" : "Binary, "}${format.bytes(size)}${head?.length < 2 * size && " (preview)"}</span>
         <div class="choice">${save}</div>
       </div>
-      <${Value} head=${head ?? ""} />`;
+      <${HexDump} binary=${entry.binary.slice(0, 256)} />`;
   }
   const views = isJson(value) ? VIEWS : VIEWS.slice(1);
   const shown = views.includes(view) ? view : views[0];
@@ -92,5 +92,5 @@ export function Content({ entry, fresh }) {
         ${views.map((name) => html`<button aria-pressed=${name === shown} onClick=${() => setView(name)}>${name}</button>`)}
       </div>
     </div>
-    <${Value} text=${value} view=${shown} fresh=${fresh} />`;
+    <${Value} text=${value} view=${shown} freshLines=${fresh} />`;
 }

@@ -19,7 +19,7 @@ function parses(text) {
   }
 }
 
-export const Button = ({ children, ...rest }) =>
+const Button = ({ children, ...rest }) =>
   html`<button type="button" class="button" ...${rest}>${children}</button>`;
 
 // A textarea normalizes CRLF to LF.
@@ -30,7 +30,7 @@ function EditConflict({ base, now, text, goOn, take }) {
     ? `Another client modified this key at index ${format.number(now.modified)}. Your changes have not been saved.`
     : "This key was deleted while you were editing it. Your changes have not been saved.";
   const column = (title, value) =>
-    html`<section><h3>${title}</h3><${Diff} old=${base?.value} now=${value} around=${2} /></section>`;
+    html`<section><h3>${title}</h3><${Diff} before=${base?.value} after=${value} contextLines=${2} /></section>`;
   return html`<div class="meanwhile" role="alert">
     <p>${told}</p>
     <div class="both">${column("Their changes", now?.value)} ${column("Your changes", text)}</div>
@@ -116,7 +116,7 @@ export function Editor({ root, path, entry, allowed, reload, done: leave }) {
       ${
         file
           ? html`<p>${base ? format.bytes(base.size) : "Nothing"} → ${format.bytes(file.size)} of ${file.name}</p>`
-          : html`<${Diff} old=${base?.value} now=${stored} around=${3} />`
+          : html`<${Diff} before=${base?.value} after=${stored} contextLines=${3} />`
       }
       ${!file && isJson(base?.value ?? "") && !parses(stored) && html`<p class="problem" role="alert">${BREAKS_JSON}</p>`}
       ${ttl !== "" && html`<p>TTL: ${Number(ttl) ? format.duration(Number(ttl)) : "none"}.</p>`}

@@ -2,7 +2,7 @@ import { format } from "../../lib/format.js";
 import { link } from "../../lib/paths.js";
 import { html, useEffect, useNow } from "../../lib/preact.js";
 import { lifetime, Waiting } from "../../widgets/status.js";
-import { useWindow } from "../../widgets/virtual-list.js";
+import { useVirtualList } from "../../widgets/virtual-list.js";
 import { useLoading } from "./tree-model.js";
 
 const ROW_PX = 29;
@@ -12,7 +12,7 @@ export function Entries({ tree, directory, path }) {
   const now = useNow();
   const { children = [], next, root, match, problem } = directory;
   const count = children.length + (next ? 1 : 0);
-  const [list, first, last] = useWindow(count, ROW_PX);
+  const { listRef: list, first: first, end: last } = useVirtualList(count, ROW_PX);
   const shown = children
     .slice(first, last)
     .map((entry, at) => ({ entry, at: first + at }));

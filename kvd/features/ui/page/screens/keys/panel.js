@@ -1,8 +1,8 @@
 import { format } from "../../lib/format.js";
-import { go, link, parentOf, topOf } from "../../lib/paths.js";
+import { CLIENT_URL, link, navigate, parentOf, topOf } from "../../lib/paths.js";
 import { html, useState } from "../../lib/preact.js";
-import { base, Command, Copy, copy } from "../../widgets/controls.js";
-import { useKeys } from "../../widgets/keyboard.js";
+import { Command, CopyButton, copyText } from "../../widgets/controls.js";
+import { useShortcuts } from "../../widgets/keyboard.js";
 import { ReadablePaths, Waiting } from "../../widgets/status.js";
 import { Changes, Content } from "./content.js";
 import { drafts, Editor } from "./editor.js";
@@ -57,21 +57,21 @@ export function Node({ tree, directory, root, path, state, reload, me, allowed }
   const refresh = (at) => tree.load(tree.directory(root, parentOf(root, at)));
   const done = (at) => {
     setMode(null);
-    if (mode === "remove" && !at) go(link.keys(root, parentOf(root, path)));
-    else if (mode === "create" && at) go(link.keys(root, at));
+    if (mode === "remove" && !at) navigate(link.keys(root, parentOf(root, path)));
+    else if (mode === "create" && at) navigate(link.keys(root, at));
     else reload();
     refresh(at ?? path);
   };
-  useKeys({
-    u: () => !isTop && go(link.keys(root, parentOf(root, path))),
-    w: () => go(watched),
-    y: () => copy(path),
+  useShortcuts({
+    u: () => !isTop && navigate(link.keys(root, parentOf(root, path))),
+    w: () => navigate(watched),
+    y: () => copyText(path),
     ...(allowed && entry && !entry.dir && { e: () => setMode("edit") }),
   });
   const restore =
     allowed &&
     ((text) => (
-      drafts.set(root + path, { base: entry ?? null, text }), setMode("edit")
+      drafts.set(root + path, { CLIENT_URL: entry ?? null, text }), setMode("edit")
     ));
   const change = allowed && !mode && (entry || problem?.code === "not-found");
   const tool = (name, text) =>
@@ -102,7 +102,7 @@ export function Node({ tree, directory, root, path, state, reload, me, allowed }
         ${change && (!entry || entry.dir) && tool("create", "New key")} ${change && entry && !entry.dir && tool("edit", "Edit")}
         ${change && entry && !isTop && tool("remove", "Delete")}
         <a class="button" href=${watched}>Watch</a>
-        ${entry?.value != null && html`<${Copy} text=${entry.value}>Copy value</${Copy}>`}
+        ${entry?.value != null && html`<${CopyButton} text=${entry.value}>Copy value</${CopyButton}>`}
       </div>
     </header>
     ${entry && html`<p class="note">${entry.dir ? inside(entry) + "." : describeLifetime(entry)}</p>`}
@@ -122,5 +122,5 @@ export function Node({ tree, directory, root, path, state, reload, me, allowed }
 const EmptyStore = ({ root }) => html`<div class="empty">
   <h2>No keys yet</h2>
   <p>Create one with this command:</p>
-  <${Command} text=${root === "v3" ? `kvctl --endpoints ${base} put /hello world` : `curl -X PUT ${base}v2/keys/hello -d value=world`} />
+  <${Command} text=${root === "v3" ? `kvctl --endpoints ${CLIENT_URL} put /hello world` : `curl -X PUT ${CLIENT_URL}v2/keys/hello -d value=world`} />
 </div>`;

@@ -1,7 +1,8 @@
 import { CONFLICT, remove } from "../../data/writes.js";
 import { format } from "../../lib/format.js";
 import { html, useState } from "../../lib/preact.js";
-import { Button, NOT_ALLOWED } from "./editor.js";
+import { Button } from "../../widgets/controls.js";
+import { NOT_ALLOWED } from "./editor.js";
 
 export function Remove({ root, path, entry, allowed, reload, done }) {
   const [typed, setTyped] = useState("");

@@ -1,10 +1,10 @@
 import { format } from "../../lib/format.js";
-import { go, link, topOf } from "../../lib/paths.js";
+import { link, navigate, topOf } from "../../lib/paths.js";
 import { html, useLayoutEffect, useNow, useState } from "../../lib/preact.js";
 import { Icon } from "../../widgets/controls.js";
-import { useKeys } from "../../widgets/keyboard.js";
+import { useShortcuts } from "../../widgets/keyboard.js";
 import { lifetime } from "../../widgets/status.js";
-import { useWindow } from "../../widgets/virtual-list.js";
+import { useVirtualList } from "../../widgets/virtual-list.js";
 import { useLoading, useTree } from "./tree-model.js";
 
 const ROW_PX = 25;
@@ -43,7 +43,11 @@ export function Tree({ tree, route }) {
   useTree(tree);
   const now = useNow();
   const { rows } = tree;
-  const [list, first, last] = useWindow(rows.length, ROW_PX);
+  const {
+    listRef: list,
+    first: first,
+    end: last,
+  } = useVirtualList(rows.length, ROW_PX);
   const [cursor, setCursor] = useState(null);
   const same = (entry, other) =>
     entry?.root === other?.root && entry?.path === other?.path;
@@ -76,7 +80,7 @@ export function Tree({ tree, route }) {
     see(index);
   }, [route.root, route.path, rows.some(isHere)]);
 
-  const enter = ({ root, path }) => go(link.keys(root, path));
+  const enter = ({ root, path }) => navigate(link.keys(root, path));
   const click = (entry) => (event) => {
     const twist = event.target.closest(".twist");
     if (entry.dir)
@@ -106,7 +110,7 @@ export function Tree({ tree, route }) {
     event.preventDefault();
     actions[event.key]();
   };
-  useKeys({ j: () => move(at + 1), k: () => move(Math.max(0, at - 1)) });
+  useShortcuts({ j: () => move(at + 1), k: () => move(Math.max(0, at - 1)) });
 
   const space = {
     paddingTop: `${first * ROW_PX}px`,
