@@ -96,10 +96,21 @@ def test_scrolling_loads_the_following_pages(visit, member, is_busy):
         page.wait_for_timeout(500)  # A page that nobody needs would arrive by now.
 
 
+def test_leases_screen_scans_100000_keys_without_asking(visit, member):
+    """This test must run before the next one, which adds a key."""
+    page = visit(member.url, "#/leases").page
+    expect(page.locator("#leases")).to_contain_text("Locks, semaphores and elections")
+
+
 def test_lock_holder_is_found_among_100000_keys(visit, member):
     write(member, "POST", "/v3/lease/grant", '{"ID": 177, "TTL": 900}')
     write(member, "POST", "/v3/lock/lock", '{"name": "eg==", "lease": 177}')
-    locks = visit(member.url, "#/leases").page.get_by_role("region", name="Locks")
+    opened = visit(member.url, "#/leases")
+    page = opened.page
+    expect(page.locator("#leases")).to_contain_text("all 100,001 keys")
+    assert not any("keys_only" in (sent.post_data or "") for sent in opened.requests)
+    page.get_by_role("button", name="Scan all keys").click()
+    locks = page.get_by_role("region", name="Locks")
     expect(locks.get_by_role("cell")).to_contain_text(["z", "b1"])
 
 

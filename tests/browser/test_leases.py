@@ -16,9 +16,6 @@ from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.support.ttls import LONG_TTL
 
-# The page omits the TTL of a lease if the request for it takes two seconds.
-NO_REQUEST_TIMEOUTS = "AbortSignal.timeout = () => new AbortController().signal"
-
 
 @pytest.fixture(scope="module")
 def member(make_members):
@@ -100,7 +97,6 @@ def test_ttl_of_a_renewed_key_does_not_count_down_to_zero(visit, member, place):
         client.put("renewed", "", lease=lease)
         page = visit(member.url).page
         page.clock.install()
-        page.add_init_script(NO_REQUEST_TIMEOUTS)
         page.goto(f"{member.url}/ui/#/v3/renewed")
         page.reload()
         shown = page.locator(place).filter(has_text="hours")

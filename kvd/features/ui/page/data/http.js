@@ -1,85 +1,160 @@
 // Requests to the member. All URLs are relative, so any path prefix works.
 
-import { queryString } from "../lib/paths.js";
+import { format } from "../lib/format.js";
 import { basicAuthorization, promptSignIn, session } from "./session.js";
 
-export class ApiError extends Error {
-  // code: an error code such as "not-found", or "no-response" if the member is unreachable.
-  constructor(status, code, message, data = {}) {
-    super(message);
-    Object.assign(this, { status, code, data });
-  }
-}
+const SILENCE_MS = 20_000;
 
-// Fetch a URL relative to `ui/`. Throws ApiError if the member does not respond.
-export async function request(address, options) {
-  try {
-    return await fetch(address, { cache: "no-store", ...options });
-  } catch (error) {
-    if (error.name === "AbortError") throw error;
-    throw new ApiError(0, "no-response", "The member is not responding.");
-  }
-}
-
-// Send a request to the v2 or v3 API. A starting member would hold it until it has a leader, and
-// browsers allow only six connections per host.
-export async function requestPublic(path, options) {
-  if (!session.me.serving)
-    throw new ApiError(
-      503,
-      "unavailable",
-      "This member cannot serve keys until the cluster has elected a leader.",
-    );
-  return request(`../${path}`, options);
-}
-
-// Call one of the web UI's own endpoints.
-export async function api(name, params = {}, { signal } = {}) {
-  const response = await request(`api/${name}?${queryString(params)}`, {
-    headers: basicAuthorization(),
-    signal,
-  });
-  if (response.ok) return response.json();
-  const data = await response.json().catch(() => ({}));
-  if (response.status === 401) promptSignIn(data.error);
-  throw new ApiError(
-    response.status,
-    data.code ?? "unavailable",
-    data.error ?? `The member returned HTTP status ${response.status}.`,
-    data,
-  );
-}
-
-// Yield the JSON objects of a response that has one per line. `onData` is called for all data,
-// including heartbeats.
-export async function* readLines(response, onData = () => {}) {
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = "";
-  try {
-    for (;;) {
-      const { value, done } = await reader.read();
-      if (done) break;
-      onData(value.length);
-      const lines = value.split("\n");
-      lines[0] = rest + lines[0];
-      rest = lines.pop();
-      for (const line of lines) if (line) yield JSON.parse(line);
-    }
-    if (rest) yield JSON.parse(rest);
-  } finally {
-    reader.cancel().catch(() => {});
-  }
-}
-
+/** The headers that make the member send heartbeats on an idle watch. */
 export const HEARTBEATS = { "Kvd-Heartbeat": "true" };
 
-export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+/**
+ * What a query or a watch passes on to each of its requests.
+ *
+ * @typedef {object} Context
+ * @property {AbortSignal} [signal]
+ * @property {{requests: number, bytes: number}} [traffic] Requests add to these totals.
+ * @property {number} [silenceMs] A request fails after this long without any data. Its
+ *   total time has no limit, so a slow link delays it but does not make it fail.
+ */
 
-// Call `action` for each item, a few at a time.
-export async function forEachLimited(items, action) {
-  const queue = [...items];
-  const work = async () => {
-    while (queue.length) await action(queue.shift());
-  };
-  await Promise.all([work(), work(), work()]);
+/** A failed request. `status` is the HTTP status, or 0 if there was no response. */
+export class ApiError extends Error {
+  constructor(status, code, message, details = {}) {
+    super(message);
+    this.status = status;
+    this.code = code;
+    this.details = details;
+  }
+}
+
+/**
+ * Return the error for a path that the user may not read. Prompts a guest to sign in.
+ */
+export function forbidden(path) {
+  if (!session.me.user) promptSignIn(`Sign in to read ${path || "v3 keys"}.`);
+  return new ApiError(403, "forbidden", "Permission denied");
+}
+
+/** Return whether repeating a request cannot help, as it was denied or is too large. */
+export const isFinal = (error) => [401, 403, 413].includes(error.status);
+
+/** One request and its response. Its methods throw ApiError if the connection fails. */
+class Exchange {
+  #response;
+  #connection = new AbortController();
+  #context;
+
+  constructor({ signal, traffic = { requests: 0, bytes: 0 }, silenceMs = SILENCE_MS }) {
+    this.#context = { signal, traffic, silenceMs };
+  }
+
+  get ok() {
+    return this.#response.ok;
+  }
+
+  get status() {
+    return this.#response.status;
+  }
+
+  get headers() {
+    return this.#response.headers;
+  }
+
+  async send(url, init) {
+    const signals = [this.#connection.signal, this.#context.signal].filter(Boolean);
+    const options = { ...init, cache: "no-store", signal: AbortSignal.any(signals) };
+    this.#context.traffic.requests += 1;
+    this.#response = await this.#receive(fetch(url, options));
+    return this;
+  }
+
+  /** Discard the rest of the response. */
+  close() {
+    this.#connection.abort();
+  }
+
+  /** Parse the whole body, which may have up to `bytesMax` bytes. */
+  async json(bytesMax = Infinity) {
+    let text = "";
+    for await (const chunk of this.#chunks()) {
+      text += chunk;
+      if (text.length > bytesMax) {
+        const message = `The listing is larger than ${format.bytes(bytesMax)}.`;
+        throw new ApiError(413, "too-large", `${message} Open a key by its path.`);
+      }
+    }
+    try {
+      return JSON.parse(text);
+    } catch {
+      throw new ApiError(0, "no-response", "The member's response is not valid JSON.");
+    }
+  }
+
+  /** Parse the body of an error, which may come from a proxy. It has a `message`. */
+  async errorBody() {
+    const body = await this.json().catch(() => ({}));
+    return { message: `The member returned HTTP status ${this.status}.`, ...body };
+  }
+
+  /** Yield the JSON objects of a stream that has one per line. */
+  async *lines() {
+    let unfinished = "";
+    for await (const chunk of this.#chunks()) {
+      const lines = chunk.split("\n");
+      lines[0] = unfinished + lines[0];
+      unfinished = lines.pop();
+      for (const line of lines.filter(Boolean)) yield JSON.parse(line);
+    }
+    if (unfinished) yield JSON.parse(unfinished);
+  }
+
+  async *#chunks() {
+    const reader = this.#response.body.pipeThrough(new TextDecoderStream()).getReader();
+    try {
+      while (true) {
+        const { value, done } = await this.#receive(reader.read());
+        if (done) return;
+        this.#context.traffic.bytes += value.length;
+        yield value;
+      }
+    } finally {
+      // Canceling a broken stream repeats the error that has already been thrown.
+      reader.cancel().catch(() => {});
+    }
+  }
+
+  async #receive(promise) {
+    const timer = setTimeout(() => this.close(), this.#context.silenceMs);
+    try {
+      return await promise;
+    } catch {
+      throw new ApiError(0, "no-response", "The member is not responding.");
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+}
+
+/** Send a request to the v2 or v3 API, and return its Exchange. `init` is fetch's. */
+export async function requestPublic(path, init, context) {
+  // A starting member would hold the request, and one of the browser's six connections.
+  if (!session.me.serving) {
+    const message =
+      "This member cannot serve keys until the cluster has elected a leader.";
+    throw new ApiError(503, "unavailable", message);
+  }
+  return new Exchange(context).send(`../${path}`, init);
+}
+
+/**
+ * Return the JSON of one of the UI's own endpoints. `login` overrides the stored one.
+ */
+export async function requestPrivate(path, context, login) {
+  const headers = basicAuthorization(login);
+  const response = await new Exchange(context).send(`api/${path}`, { headers });
+  if (response.ok) return response.json();
+  const { code, error, message } = await response.errorBody();
+  if (response.status === 401) promptSignIn(error);
+  throw new ApiError(response.status, code ?? "rejected", error ?? message);
 }

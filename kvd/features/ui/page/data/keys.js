@@ -1,15 +1,186 @@
-// The two key spaces, read through their public APIs. Each store has these functions:
-//
-//   list(path, {start, match})  one page of a directory: {children, next, index}. `next` is the
-//                               `start` of the following page, or null. It sorts like `child.sort`.
-//   details(child)              v3 only: the count or the value, which `list` leaves out
-//   entry(path, {quorum})       a key with its value, or a directory with its count
-//   names()                     yields arrays of all readable paths
-//   history(path, index, known) v3 only: a key's changes up to a revision
-//   watch(path, options, on)    one attempt to watch; see `follow`
-//   readable()                  what the user may read: [{path, label}]
+// The sources of keys, directories and names, for both key spaces.
 
+import { previewOf } from "../lib/bytes.js";
+import { clamp } from "../lib/format.js";
+import { nameContains } from "../lib/paths.js";
+import { useQuery } from "./query.js";
+import { storeIndex } from "./session.js";
 import { v2 } from "./v2.js";
-import { v3 } from "./v3.js";
+import { countKeys, listPage, readKey, v3 } from "./v3.js";
 
+/**
+ * @typedef {object} Store
+ * @property {Function} readEntry Reads the Entry at a path.
+ * @property {Function} readNames Reads a batch of all paths, as `{names, next, index}`.
+ * @property {Function} readablePaths Lists what the user may read, as `{path, label}`.
+ * @property {Function} watch Yields the updates of one connection: `{changes}`,
+ *   `{missedUntil}` or `{isLive}`. It advances its cursor once an update was consumed.
+ */
+
+/**
+ * What is at a path. A key also has the fields of `decodeValue`, or else `lossyText`.
+ *
+ * @typedef {object} Entry
+ * @property {"key" | "directory" | "missing"} kind
+ * @property {"v2" | "v3"} root
+ * @property {string} path
+ * @property {number} index The store's index or revision when the entry was read.
+ * @property {number} [modified] The index or revision of the last change.
+ * @property {number} [count] The children of a v2 directory, or all keys of a v3 one.
+ * @property {{ttl: number, readAt: number}} [countdown] The seconds left of a v2 TTL.
+ * @property {string} [lease] The decimal ID of a v3 key's lease.
+ */
+
+const RELOADED_NAMES_MAX = 5000;
+const BEHIND_MS = 2000;
+
+/**
+ * How often data is read again even without a known change, such as after a restore.
+ */
+export const RECHECK_MS = 60_000;
+
+/** @type {Record<"v2" | "v3", Store>} */
 export const stores = { v2, v3 };
+
+/**
+ * Return an `isOutdated` for data with an `index`, which any write may have changed.
+ */
+export const isBehindStore =
+  (root) =>
+  ({ index }, ageMs) =>
+    ageMs >= (index < storeIndex(root) ? BEHIND_MS : RECHECK_MS);
+
+/** Return what is left of a countdown. It is negative after its end. */
+export const secondsLeft = ({ ttl, readAt }) => ttl - (Date.now() - readAt) / 1000;
+
+/** Return whether to read a TTL of this age again. No watch reports its renewal. */
+export const isTtlOutdated = ({ ttl }, ageMs) =>
+  ageMs >= clamp((ttl * 1000) / 4, 1000, RECHECK_MS);
+
+/**
+ * Return the source of an Entry. A `quorum` read is linearizable.
+ *
+ * `lastChange` may return the index of the path's last change, if a watch knows it.
+ */
+export const entrySource = (root, path, { quorum = false, lastChange } = {}) => ({
+  key: [root, "entry", path, quorum],
+  lane: quorum ? "leader" : "content",
+  isManual: (entry) => root === "v2" && entry.count > RELOADED_NAMES_MAX,
+  isOutdated(entry, ageMs) {
+    if (entry.countdown && isTtlOutdated(entry.countdown, ageMs)) return true;
+    const changed = lastChange?.();
+    if (changed === undefined) return isBehindStore(root)(entry, ageMs);
+    return entry.index < changed || ageMs >= RECHECK_MS;
+  },
+  async load(context) {
+    const entry = await stores[root].readEntry(path, { quorum }, context);
+    return { ...entry, root, path, quorum, readAt: Date.now() };
+  },
+});
+
+const v3PageSource = (path, match, start) => ({
+  key: ["v3", "page", path, match, start],
+  isOutdated: isBehindStore("v3"),
+  load(context, previous) {
+    // A page keeps its end, so that the following pages stay valid. One whose keys were
+    // all deleted does not, or a queue would leave ever more empty pages behind.
+    const keepsEnd = previous && (match || previous.children.length > 0);
+    const end = keepsEnd ? previous.next : null;
+    return listPage({ path, match, start, end }, context);
+  },
+});
+
+/**
+ * Return the loaded part of a directory, restricted to the names that contain `match`.
+ *
+ * Each item has a `child` and the `query` of its page. If more children follow, the
+ * last item has only a query. Pass the visible items to `keepCurrent`.
+ *
+ * @param queries The result of `useQueries`.
+ * @returns {{items: object[], pages: Query[], isComplete: boolean}}
+ */
+export function readListing(queries, { root, path, match = "" }) {
+  const items = [];
+  const pages = [];
+  let start = "";
+  do {
+    const source =
+      root === "v2" ? entrySource(root, path) : v3PageSource(path, match, start);
+    const query = queries.peek(source);
+    const { children = [], next } = query.data ?? {};
+    const matching = children.filter(({ name }) => !match || nameContains(name, match));
+    pages.push(query);
+    for (const child of matching) items.push({ child, query });
+    // Neither the first page nor an empty one can wait for its rows to become visible.
+    if (query.data ? !matching.length : !start) queries.read(source);
+    start = next;
+  } while (start);
+  const isComplete = Boolean(pages.at(-1).data);
+  if (!isComplete) items.push({ query: pages.at(-1) });
+  return { items, pages, isComplete };
+}
+
+/** Load and reload the pages that these items of `readListing` belong to. */
+export function keepCurrent(queries, items) {
+  for (const query of new Set(items.map((item) => item.query))) {
+    if (query) queries.read(query.source);
+  }
+}
+
+const countSource = ({ path }) => ({
+  key: ["v3", "count", path],
+  lane: "detail",
+  isOutdated: isBehindStore("v3"),
+  load: (context) => countKeys(path, {}, context),
+});
+
+const previewSource = ({ path, modified }) => ({
+  key: ["v3", "preview", path],
+  lane: "detail",
+  isOutdated: (data) => data.modified !== modified,
+  async load(context) {
+    const { kv } = await readKey(path, {}, context);
+    return { modified, ...(kv && previewOf(kv.binary)) };
+  },
+});
+
+/**
+ * Return `{data, error}` with the `count`, or the `size` and `preview`, of a listed
+ * child.
+ *
+ * A v3 listing has only names, because the API cannot limit the size of a response.
+ */
+export function useChildDetails(child) {
+  const sourceOf = child.dir ? countSource : previewSource;
+  const query = useQuery(child.root === "v3" && sourceOf(child));
+  return child.root === "v3" ? query : { data: child };
+}
+
+/**
+ * Return the source of all readable paths, as `{batches, count, next}`.
+ *
+ * It loads batches while `wantsMore(data)` is true, and until `next` is null.
+ */
+export function namesSource(root, wantsMore) {
+  const isPartial = (data) => data.next !== null && wantsMore(data);
+  return {
+    key: [root, "names"],
+    keepMs: 0,
+    isPartial,
+    isManual: ({ count }) => count > RELOADED_NAMES_MAX,
+    isOutdated: isBehindStore(root),
+    async load(context, previous) {
+      const known =
+        previous && isPartial(previous)
+          ? previous
+          : { batches: [], count: 0, next: "" };
+      const { names, next, index } = await stores[root].readNames(known.next, context);
+      return {
+        batches: [...known.batches, names],
+        count: known.count + names.length,
+        index: known.index ?? index,
+        next,
+      };
+    },
+  };
+}

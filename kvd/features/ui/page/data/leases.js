@@ -1,227 +1,266 @@
-// The Leases screen: v3 leases, and locks with their holders and waiters.
+// v3 leases, and the locks that are built from them.
 //
-// The API cannot find leases by key, and lists them only for a user who may read all their keys. The
-// screen therefore scans the readable keys once, and then watches them.
+// The API cannot find leases by key, and lists them only for a user who may read all
+// their keys. The readable keys are therefore scanned once, and then watched.
 
 import { binaryOf, previewOf, textOf } from "../lib/bytes.js";
-import { useEffect, useRef, useState } from "../lib/preact.js";
-import { isOutdated } from "../widgets/status.js";
-import { forEachLimited, sleep } from "./http.js";
-import { call, leaseId, leaseTimes, prefixRange, range, scan } from "./v3.js";
-import { follow } from "./watch.js";
+import { useMemo, useState, useTimer } from "../lib/preact.js";
+import { callV3 } from "./gateway.js";
+import { ApiError } from "./http.js";
+import { isBehindStore, isTtlOutdated, RECHECK_MS } from "./keys.js";
+import { useQuery } from "./query.js";
+import { hasLostQuorum, session } from "./session.js";
+import { countKeys, prefixRange, readRange, scanKeys } from "./v3.js";
+import { useWatch } from "./watch.js";
 
-const ROWS_MAX = 100;
-const KEYS_SHOWN = 3;
+const UNCONFIRMED_SCAN_KEYS_MAX = 100_000;
 const CONTENDERS_SHOWN = 5;
-const TICK_MS = 250;
-const REFRESH_MS = 5000;
+const LIST_MS = 2000;
+const RENDER_MS = 1000;
 
-// A lock or election named NAME is a queue of keys NAME/LEASE, each attached to the lease with that
-// hexadecimal ID. A reader's key is NAME/read-LEASE, and a semaphore's is NAME/slot-LIMIT-LEASE.
-const GROUP = /^(?:read-|slot-([1-9]\d{0,18})-)/;
+// A lock or election named NAME is a queue of keys NAME/LEASE, each attached to the
+// lease with that hexadecimal ID. A reader's key is NAME/read-LEASE, and a semaphore's
+// is NAME/slot-LIMIT-LEASE.
+const GROUP_PREFIX = /^(?:read-|slot-([1-9]\d{0,18})-)/;
 
-// The contenders that can hold a lock together, as in `Group` of kvd/client/recipes/lock.py.
-function groupOf(name) {
-  const [prefix, slots] = name.match(GROUP) ?? ["", 1];
-  return { prefix, limit: Number(slots ?? Infinity) };
-}
+/** Convert a lease's decimal ID to the hexadecimal one that users know. */
+export const leaseId = (lease) => BigInt(lease).toString(16);
 
+/** Return the source of a lease's `{ttl, granted, readAt}`. The TTLs are in seconds. */
+export const leaseTimesSource = (lease) => ({
+  key: ["lease", lease],
+  lane: "leader",
+  isOutdated: isTtlOutdated,
+  async load(context) {
+    // The request would wait for a leader, and occupy a connection meanwhile.
+    if (hasLostQuorum()) throw new ApiError(503, "unavailable", "There is no leader.");
+    const { TTL = 0, grantedTTL = 0 } = await callV3(
+      "lease/timetolive",
+      { ID: lease },
+      context,
+    );
+    return {
+      ttl: Math.max(0, Number(TTL)),
+      granted: Number(grantedTTL),
+      readAt: Date.now(),
+    };
+  },
+});
+
+/** Return the name of the lock that a leased key contends for, or null. */
 function lockOf(path, lease) {
   const slash = path.lastIndexOf("/");
-  return slash >= 0 && path.slice(slash + 1).replace(GROUP, "") === leaseId(lease)
-    ? path.slice(0, slash)
-    : null;
+  const owner = path.slice(slash + 1).replace(GROUP_PREFIX, "");
+  return slash >= 0 && owner === leaseId(lease) ? path.slice(0, slash) : null;
 }
 
-// A contender holds the lock if all older keys belong to its group, and are fewer than its limit.
+/** Up to `limit` contenders of one `group` can share a lock, as in recipes/lock.py. */
+function toContender({ key, lease, created, binary }, prefix) {
+  const [group, slots] = key.slice(prefix.length).match(GROUP_PREFIX) ?? ["", 1];
+  return {
+    path: textOf(key),
+    id: leaseId(lease ?? 0),
+    revision: created,
+    preview: previewOf(binary).preview,
+    group,
+    limit: Number(slots ?? Infinity),
+  };
+}
+
+/**
+ * A contender holds the lock if all older ones are of its group, and below its limit.
+ */
 function countHolders(queue) {
-  const first = queue.findIndex(
-    ({ prefix, limit }, older) => prefix !== queue[0].prefix || older >= limit,
+  const firstWaiter = queue.findIndex(
+    ({ group, limit }, older) => group !== queue[0].group || older >= limit,
   );
-  return first < 0 ? queue.length : first;
+  return firstWaiter < 0 ? queue.length : firstWaiter;
 }
 
-// Returns null if the user may not read the whole queue.
-async function readLock(name) {
-  const path = binaryOf(`${name}/`);
-  try {
-    // Read more keys until they include the first waiters.
-    for (let limit = 1 + CONTENDERS_SHOWN; ; limit *= 8) {
-      const { kvs, count, more } = await range(prefixRange(path), {
-        sort_target: "CREATE",
-        sort_order: "ASCEND",
-        limit,
-      });
-      const queue = kvs.map(({ key, lease, created, binary }) => ({
-        key: textOf(key),
-        lease: leaseId(lease ?? 0),
-        revision: created,
-        value: previewOf(binary).value,
-        ...groupOf(key.slice(path.length)),
-      }));
-      const holding = countHolders(queue);
-      if (more && queue.length < holding + CONTENDERS_SHOWN) continue;
-      const [holders, waiters] = [queue.slice(0, holding), queue.slice(holding)].map(
-        (part) => part.slice(0, CONTENDERS_SHOWN),
-      );
-      return count
-        ? { name, holders, holding, waiters, waiting: count - holding }
-        : null;
-    }
-  } catch (error) {
-    if (error.code !== "forbidden") throw error;
-    return null;
-  }
-}
-
-// The leases of the readable keys, and what has been fetched about the displayed ones.
-class LeaseIndex {
-  leaseOfKey = new Map();
-  locks = new Map();
-  times = new Map();
-  listed = [];
-  listedAt = 0;
-  changed = true;
-
-  record(path, lease) {
-    const known = this.leaseOfKey.get(path);
-    if (!known && !lease) return;
-    this.changed = true;
-    this.locks.delete(lockOf(path, lease ?? known));
-    if (lease) this.leaseOfKey.set(path, lease);
-    else this.leaseOfKey.delete(path);
-    if (!lease) this.listedAt = 0;
-  }
-
-  get isDue() {
-    const now = Date.now();
-    return (
-      this.changed ||
-      now - this.listedAt > REFRESH_MS ||
-      [...this.times.values()].some((times) => isOutdated(times, now))
-    );
-  }
-
-  // Only the Lease service knows the leases that have no keys.
-  async list() {
-    const { leases = [] } = await call(
-      "lease/leases",
-      {},
-      { signal: AbortSignal.timeout(REFRESH_MS) },
-    ).catch(() => ({}));
-    this.listed = leases.map(({ ID }) => ID);
-  }
-
-  async describe(match, mayList) {
-    this.changed = false;
-    if (Date.now() - this.listedAt > REFRESH_MS) {
-      this.listedAt = Date.now();
-      if (mayList) await this.list();
-    }
-    const keys = new Map(this.listed.map((lease) => [lease, []]));
-    for (const [path, lease] of this.leaseOfKey)
-      (keys.get(lease) ?? keys.set(lease, []).get(lease)).push(path);
-    const names = new Set();
-    const leases = [];
-    for (const [lease, paths] of keys) {
-      const id = leaseId(lease);
-      const found = id.includes(match)
-        ? paths
-        : paths.filter((path) => path.includes(match));
-      for (const path of found) names.add(lockOf(path, lease));
-      if (found.length || id.includes(match))
-        leases.push({
-          lease,
-          id,
-          keys: found.slice(0, KEYS_SHOWN),
-          count: paths.length,
-        });
-    }
-    names.delete(null);
-    const [shown, locked] = [
-      leases.slice(0, ROWS_MAX),
-      [...names].sort().slice(0, ROWS_MAX),
-    ];
-    const [locks, times] = [new Map(), new Map()];
-    // A change removes the promise of its lock, even while that is being read.
-    for (const name of this.locks.keys())
-      if (!locked.includes(name)) this.locks.delete(name);
-    await forEachLimited(locked, async (name) =>
-      locks.set(
-        name,
-        await (this.locks.get(name) ?? this.locks.set(name, readLock(name)).get(name)),
-      ),
-    );
-    await forEachLimited(shown, async ({ lease }) => {
-      const known = this.times.get(lease);
-      times.set(
-        lease,
-        Date.now() - known?.at < REFRESH_MS && !isOutdated(known, Date.now())
-          ? known
-          : await leaseTimes(lease),
-      );
-    });
-    this.times = times;
+async function readLock(name, context) {
+  const prefix = binaryOf(`${name}/`);
+  // Read more keys until they include the first waiters.
+  for (let limit = 1 + CONTENDERS_SHOWN; ; limit *= 8) {
+    const options = { sort_target: "CREATE", sort_order: "ASCEND", limit };
+    const { kvs, count, more } = await readRange(prefixRange(prefix), options, context);
+    const queue = kvs.map((kv) => toContender(kv, prefix));
+    const holderCount = countHolders(queue);
+    if (more && queue.length < holderCount + CONTENDERS_SHOWN) continue;
     return {
-      leases: shown.map((row) => ({ ...row, ...times.get(row.lease) })),
-      locks: locked.map((name) => locks.get(name)).filter(Boolean),
-      count: leases.length,
-      more: names.size > ROWS_MAX,
+      holders: queue.slice(0, Math.min(holderCount, CONTENDERS_SHOWN)),
+      waiters: queue.slice(holderCount, holderCount + CONTENDERS_SHOWN),
+      holderCount,
+      waiterCount: count - holderCount,
     };
   }
 }
 
-export function useLeases(match, me) {
-  const [state, setState] = useState({});
-  const wanted = useRef(match);
-  wanted.current = match;
-  useEffect(() => {
-    const closed = new AbortController();
-    const mayList = me.read.v3.some(([start, end]) => start <= "\0" && end === null);
-    // Scan and then watch, until the watch misses changes.
-    const show = async () => {
-      const index = new LeaseIndex();
-      let [after, scanned, missed, matched] = [null, 0, false, null];
-      for await (const batch of scan(closed.signal)) {
-        after ??= batch.index;
-        for (const { key, lease } of batch.kvs)
-          if (lease) index.record(textOf(key), lease);
-        setState(({ found }) => ({ found, scanned: (scanned += batch.kvs.length) }));
+/**
+ * Return the source of the first `holders` and `waiters` of a lock, and their counts.
+ */
+export const lockSource = ({ name, changed }) => ({
+  key: ["v3", "lock", name],
+  lane: "detail",
+  isOutdated: (data, ageMs) => data.changed !== changed || ageMs >= RECHECK_MS,
+  load: async (context) => ({ ...(await readLock(name, context)), changed }),
+});
+
+/** The keys that have leases, as a scan finds them and a watch then updates them. */
+class LeasedKeys {
+  /** @type {"unconfirmed" | "scanning" | "complete"} */
+  state;
+  /** The readable keys, and how many of them have been scanned. */
+  total;
+  scanned = 0;
+  /**
+   * The revision before the scan, and that up to which the watch has missed changes.
+   */
+  index;
+  missedUntil = 0;
+  /** Counts the updates of `leaseByPath`. */
+  updates = 0;
+  leaseByPath = new Map();
+  /** `{name, paths, changed}` by name. `changed` is the revision of the last update. */
+  locks = new Map();
+  #next = "";
+
+  constructor({ count, index }) {
+    this.state = count > UNCONFIRMED_SCAN_KEYS_MAX ? "unconfirmed" : "scanning";
+    this.total = count;
+    this.index = index;
+  }
+
+  async scanBatch(context) {
+    const { kvs, next, index } = await scanKeys([this.#next, null], context);
+    for (const { key, lease } of kvs) {
+      if (lease) this.record({ path: textOf(key), lease, index });
+    }
+    this.scanned += kvs.length;
+    this.#next = next;
+    this.state = next === null ? "complete" : "scanning";
+  }
+
+  /** Record that a path has this lease since revision `index`, or that it has none. */
+  record({ path, lease, index }) {
+    const oldLease = this.leaseByPath.get(path);
+    if (!oldLease && !lease) return;
+    this.updates += 1;
+    if (oldLease) {
+      this.leaseByPath.delete(path);
+      this.#updateLock(lockOf(path, oldLease), index, (paths) => paths.delete(path));
+    }
+    if (lease) {
+      this.leaseByPath.set(path, lease);
+      this.#updateLock(lockOf(path, lease), index, (paths) => paths.add(path));
+    }
+  }
+
+  #updateLock(name, changed, update) {
+    if (name === null) return;
+    const paths = this.locks.get(name)?.paths ?? new Set();
+    update(paths);
+    if (paths.size) this.locks.set(name, { name, paths, changed });
+    else this.locks.delete(name);
+  }
+}
+
+function scanSource(isConfirmed) {
+  const isPartial = ({ state }) =>
+    state === "scanning" || (state === "unconfirmed" && isConfirmed);
+  return {
+    key: ["leased keys"],
+    keepMs: 0,
+    isPartial,
+    isOutdated: (keys, ageMs) =>
+      keys.state === "unconfirmed"
+        ? isBehindStore("v3")(keys, ageMs)
+        : keys.index < keys.missedUntil,
+    async load(context, previous) {
+      if (!previous || !isPartial(previous)) {
+        return new LeasedKeys(await countKeys("", {}, context));
       }
-      const changes = (list) =>
-        list.forEach(({ path, lease }) => index.record(path, lease));
-      const stop = follow(
-        "v3",
-        "",
-        { recursive: true, after, previous: false },
-        { changes, missed: () => (missed = true) },
-      );
-      try {
-        for (; !missed && !closed.signal.aborted; await sleep(TICK_MS)) {
-          const isDue = index.isDue || matched !== wanted.current;
-          if (isDue && !document.hidden)
-            setState({
-              found: await index.describe((matched = wanted.current), mayList),
-            });
-        }
-      } finally {
-        stop();
-      }
-    };
-    const run = async () => {
-      while (!closed.signal.aborted)
-        await show().catch((problem) => (setState({ problem }), sleep(REFRESH_MS)));
-    };
-    if (me.read.v3.length) run();
-    else
-      setState({
-        problem: {
-          message: me.user
-            ? `${me.user} cannot read any v3 keys.`
-            : "Sign in to see leases.",
-        },
-      });
-    return () => closed.abort();
-  }, []);
-  return state;
+      await previous.scanBatch(context);
+      return previous;
+    },
+  };
+}
+
+// Only the Lease service knows the leases that have no keys.
+const leaseListSource = {
+  key: ["leases"],
+  isOutdated: (_, ageMs) => ageMs >= LIST_MS,
+  async load(context) {
+    const { leases = [] } = await callV3("lease/leases", {}, context);
+    return leases.map(({ ID }) => ID);
+  },
+};
+
+/**
+ * Return the leases and the locks whose ID or keys contain `match`, in a fixed order.
+ */
+function findLeases(keys, listedLeases, match) {
+  const pathsByLease = new Map(listedLeases.map((lease) => [lease, []]));
+  for (const [path, lease] of keys.leaseByPath) {
+    if (!pathsByLease.has(lease)) pathsByLease.set(lease, []);
+    pathsByLease.get(lease).push(path);
+  }
+  const isMatch = (text) => text.includes(match);
+  const leases = [...pathsByLease]
+    .map(([lease, allPaths]) => {
+      const id = leaseId(lease);
+      const paths = isMatch(id) ? allPaths : allPaths.filter(isMatch);
+      return { lease, id, paths: paths.sort(), keyCount: allPaths.length };
+    })
+    .filter(({ id, paths }) => paths.length > 0 || isMatch(id))
+    .sort((a, b) => (a.id < b.id ? -1 : 1));
+  const locks = [...keys.locks.values()]
+    .filter(({ paths }) => [...paths].some(isMatch))
+    .sort((a, b) => (a.name < b.name ? -1 : 1));
+  return { leases, locks };
+}
+
+/**
+ * Find the leases and locks that contain `match`, and keep them current.
+ *
+ * Returns the `scan`, a LeasedKeys, and once that is complete, `found`. An unconfirmed
+ * scan waits for `confirmScan`. `feeds` are the queries and the watch, which may fail.
+ */
+export function useLeases(match) {
+  const [, rerender] = useState();
+  const renderTimer = useTimer(() => rerender({}), RENDER_MS);
+  const [isConfirmed, setConfirmed] = useState(false);
+  const scanQuery = useQuery(scanSource(isConfirmed));
+  const scan = scanQuery.data;
+  const isComplete = scan?.state === "complete";
+  const target = isComplete && {
+    root: "v3",
+    path: "",
+    recursive: true,
+    after: scan.index,
+    onChanges(changes) {
+      for (const change of changes) scan.record(change);
+      renderTimer.start();
+    },
+    onMissed(index) {
+      // The scan has to be repeated, which needs a new confirmation.
+      scan.missedUntil = index;
+      setConfirmed(false);
+    },
+  };
+  const watch = useWatch(target, scan);
+  const mayList = session.me.read.v3.some(
+    ([start, end]) => start <= "\0" && end === null,
+  );
+  const list = useQuery(isComplete && mayList && leaseListSource);
+  const found = useMemo(
+    () => isComplete && findLeases(scan, list.data ?? [], match),
+    [isComplete, scan, scan?.updates, list.data, match],
+  );
+  return {
+    scan,
+    found,
+    isConfirmed,
+    feeds: [scanQuery, watch, list],
+    confirmScan: () => setConfirmed(true),
+  };
 }

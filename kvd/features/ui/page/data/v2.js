@@ -1,235 +1,210 @@
-// The v2 store, through /v2/keys. See stores.js for the interface.
+// The v2 store, through /v2/keys.
 
-import { binaryOf, changeOf, describeBinary, previewOf } from "../lib/bytes.js";
-import { format } from "../lib/format.js";
-import { encodePath, queryString } from "../lib/paths.js";
-import { ApiError, HEARTBEATS, readLines, requestPublic } from "./http.js";
-import { basicAuthorization, forbidden, session } from "./session.js";
+import { binaryOf, decodeValue, previewOf, snapshotOf } from "../lib/bytes.js";
+import { encodePath, nameOf, queryString, withSlash } from "../lib/paths.js";
+import { ApiError, forbidden, HEARTBEATS, requestPublic } from "./http.js";
+import { basicAuthorization, session, storeIndex } from "./session.js";
 
-const RESPONSE_MAX = 64_000_000;
-const REUSE_MS = 1000;
-const CODES = {
+// The API has no pagination, so a directory arrives whole.
+const RESPONSE_BYTES_MAX = 64_000_000;
+const ERROR_CODES = {
   100: "not-found",
   101: "conflict",
-  104: "not-found",
+  104: "not-a-directory",
   105: "conflict",
   110: "forbidden",
   401: "compacted",
 };
 
-// Throws ApiError unless the request succeeds.
-export async function send(path, params, { headers, ...options } = {}) {
-  // The password of a user who exists only in v3 would be rejected, where a guest has access.
+/** Send a request for a key, and return its Exchange. Throws ApiError if it fails. */
+export async function requestV2(path, { params, headers, ...init }, context) {
+  // A user who exists only in v3 would be rejected, even where a guest has access.
   const authorization = session.me.v2_login && basicAuthorization();
   const response = await requestPublic(
     `v2/keys${encodePath(path)}?${queryString(params)}`,
-    {
-      headers: { ...authorization, ...headers },
-      ...options,
-    },
+    { ...init, headers: { ...authorization, ...headers } },
+    context,
   );
   if (response.ok) return response;
-  const data = await response.json().catch(() => ({}));
-  const text = [
-    data.message ?? `The member returned HTTP status ${response.status}`,
-    data.cause,
-  ]
-    .filter(Boolean)
-    .join(": ");
-  throw new ApiError(response.status, CODES[data.errorCode] ?? "refused", text, {
-    ...data,
-    root: "v2",
-  });
+  const body = await response.errorBody();
+  const code = ERROR_CODES[body.errorCode] ?? "rejected";
+  const message = [body.message, body.cause].filter(Boolean).join(": ");
+  throw new ApiError(response.status, code, message, body);
 }
 
 const indexOf = (response) => Number(response.headers.get("X-Etcd-Index"));
-const withSlash = (path) => (path.endsWith("/") ? path : `${path}/`);
 
-// The spelling of a path that the user's patterns match, if any. "/a/*" matches "/a/" but not "/a".
-function permitted(path, recursive) {
-  const matches = (text) => (pattern) =>
+// JSON replaces invalid UTF-8. Saving or downloading such a value would corrupt it.
+const mayHaveLostBytes = (value) => value.includes("\ufffd");
+
+/** Return a spelling of a path that the user may read: "/a/*" permits only "/a/". */
+function permittedSpelling(path, { recursive = false } = {}) {
+  const permits = (pattern, spelling) =>
     pattern.endsWith("*")
-      ? text.startsWith(pattern.slice(0, -1))
-      : !recursive && text === pattern;
-  return [path, withSlash(path)].find((text) => session.me.read.v2.some(matches(text)));
+      ? spelling.startsWith(pattern.slice(0, -1))
+      : !recursive && spelling === pattern;
+  return [path, withSlash(path)].find((spelling) =>
+    session.me.read.v2.some((pattern) => permits(pattern, spelling)),
+  );
 }
 
-// The v2 API has no pagination, so a directory arrives whole.
-async function get(path, params) {
-  const response = await send(path, params);
-  let size = 0;
-  const count = (more) => {
-    size += more;
-    if (size > RESPONSE_MAX)
-      throw new ApiError(
-        413,
-        "refused",
-        `The listing is larger than ${format.bytes(RESPONSE_MAX)}. Open a key by its path.`,
-      );
-  };
-  for await (const { node } of readLines(response, count))
+/** Return `{node, index}`, without a node if the path does not exist. */
+async function readNode(path, params, context) {
+  try {
+    const response = await requestV2(path, { params }, context);
+    const { node } = await response.json(RESPONSE_BYTES_MAX);
     return { node, index: indexOf(response) };
-  throw new ApiError(0, "no-response", "The member is not responding.");
-}
-
-// Read a node. A directory that the user may not read shows the paths that lead to readable keys.
-async function read(path, params) {
-  const spelling = permitted(path);
-  if (spelling) return get(spelling, params);
-  const above = withSlash(path);
-  const nodes = new Map();
-  for (const pattern of session.me.read.v2.filter((text) => text.startsWith(above))) {
-    const [, name, slash] = /^([^/]*?)(\/|\*?$)/.exec(pattern.slice(above.length));
-    if (name && !nodes.get(name)?.dir)
-      nodes.set(name, { key: above + name, dir: slash === "/" });
+  } catch (error) {
+    if (error.code !== "not-found" && error.code !== "not-a-directory") throw error;
+    return { index: error.details.index };
   }
-  if (!nodes.size) throw forbidden("v2", path);
-  return {
-    node: { dir: true, nodes: [...nodes.values()] },
-    index: session.status?.index ?? session.me.index,
-  };
 }
 
-// The directory that `entry` has just read, which the tree is about to list.
-let latest = {};
-
-async function list(path, { match }) {
-  const { node, index } =
-    latest.path === path && Date.now() - latest.at < REUSE_MS
-      ? latest
-      : await read(path, {});
-  latest = {};
-  const children = (node.nodes ?? [])
-    .map(({ key, dir = false, value, ttl }) => {
-      const name = key.slice(key.lastIndexOf("/") + 1);
-      return {
-        name,
-        sort: name,
-        dir,
-        ttl,
-        ...(value != null && previewOf(binaryOf(value))),
-      };
-    })
-    .filter(({ name }) => name.toLowerCase().includes(match.toLowerCase()))
-    .sort((a, b) => (a.sort < b.sort ? -1 : 1));
-  return { children, next: null, index };
+/** Stand in for an unreadable directory, with the paths that lead to readable keys. */
+function nodeFromPermissions(path) {
+  const prefix = withSlash(path);
+  const nodes = new Map();
+  for (const pattern of session.me.read.v2.filter((text) => text.startsWith(prefix))) {
+    const [, name, slash] = /^([^/]*?)(\/|\*?$)/.exec(pattern.slice(prefix.length));
+    if (name && !nodes.get(name)?.dir) {
+      nodes.set(name, { key: prefix + name, dir: slash === "/" });
+    }
+  }
+  if (!nodes.size) throw forbidden(path);
+  return { node: { dir: true, nodes: [...nodes.values()] }, index: storeIndex("v2") };
 }
 
-async function entry(path, { quorum }) {
-  const { node, index } = await read(path, { quorum });
+const countdownOf = ({ ttl }) =>
+  ttl == null ? undefined : { ttl, readAt: Date.now() };
+
+const toChild = (node) => ({
+  root: "v2",
+  path: node.key,
+  name: nameOf(node.key),
+  dir: Boolean(node.dir),
+  countdown: countdownOf(node),
+  ...(node.value != null && previewOf(binaryOf(node.value))),
+});
+
+async function readEntry(path, { quorum }, context) {
+  const spelling = permittedSpelling(path);
+  const { node, index } = spelling
+    ? await readNode(spelling, { quorum }, context)
+    : nodeFromPermissions(path);
+  if (!node) return { kind: "missing", index };
   const {
-    dir,
     nodes = [],
     value = "",
-    ttl,
     createdIndex: created,
     modifiedIndex: modified,
   } = node;
-  const facts = { path, index, ttl, created, modified };
-  if (dir) {
-    latest = { path, node, index, at: Date.now() };
-    return { ...facts, dir, count: nodes.length };
+  const facts = { index, created, modified, countdown: countdownOf(node) };
+  if (node.dir) {
+    const children = nodes.map(toChild).sort((a, b) => (a.name < b.name ? -1 : 1));
+    return { kind: "directory", ...facts, children, count: children.length };
   }
-  // JSON replaces invalid UTF-8. Saving or downloading such a value would corrupt it.
-  if (value.includes("\ufffd")) return { ...facts, lossy: value };
-  return { ...facts, ...describeBinary(binaryOf(value)) };
+  if (mayHaveLostBytes(value)) return { kind: "key", ...facts, lossyText: value };
+  return { kind: "key", ...facts, ...decodeValue(binaryOf(value)) };
 }
 
-const readable = () =>
+const readablePaths = () =>
   session.me.read.v2.map((label) => ({
     label,
     path: label.replace(/\/?\*$/, "") || "/",
   }));
 
-async function* names() {
-  const paths = readable().map(({ path }) => path);
+async function readNames(_start, context) {
+  const index = storeIndex("v2");
+  const paths = [...new Set(readablePaths().map(({ path }) => path))];
+  const subtreeOf = (path) => permittedSpelling(path, { recursive: true });
   const isNested = (path) =>
     paths.some(
       (other) =>
-        other !== path && path.startsWith(withSlash(other)) && permitted(other, true),
+        other !== path && path.startsWith(withSlash(other)) && subtreeOf(other),
     );
-  for (const path of new Set(paths.filter((each) => !isNested(each)))) {
-    const subtree = permitted(path, true);
-    const { node } = await get(subtree ?? permitted(path), {
-      recursive: Boolean(subtree),
-    }).catch((error) => {
-      if (error.code !== "not-found") throw error;
-      return { node: {} };
-    });
-    const found = [node];
-    for (const { nodes = [] } of found) for (const child of nodes) found.push(child);
-    yield found.map(({ key }) => key).filter(Boolean);
+  const found = [];
+  for (const path of paths.filter((candidate) => !isNested(candidate))) {
+    const subtree = subtreeOf(path);
+    const params = { recursive: Boolean(subtree) };
+    const { node } = await readNode(
+      subtree ?? permittedSpelling(path) ?? path,
+      params,
+      context,
+    );
+    if (node) found.push(node);
   }
+  // The loop also visits the nodes that it appends. Recursion could overflow the stack.
+  for (const { nodes = [] } of found) {
+    for (const child of nodes) found.push(child);
+  }
+  return { names: found.map(({ key }) => key).filter(Boolean), next: null, index };
 }
 
-function eventChange({ action, node, prevNode }) {
-  const kind =
-    action === "expire"
-      ? "expired"
-      : /delete/i.test(action)
-        ? "deleted"
-        : prevNode
-          ? "set"
-          : "created";
-  const [old, now] = [prevNode?.value, node.value].map(
-    (value) => value && binaryOf(value),
-  );
-  const change = changeOf(old, now);
-  // As in `entry`, a value that may have lost bytes must not be restored.
-  if (change.new?.includes("\ufffd")) change.new = undefined;
-  return {
-    root: "v2",
-    path: node.key,
-    index: node.modifiedIndex,
-    action,
-    kind,
-    dir: node.dir,
-    ttl: node.ttl,
-    ...change,
-  };
+function kindOf({ action, prevNode }) {
+  if (action === "expire") return "expired";
+  if (/delete/i.test(action)) return "deleted";
+  return prevNode ? "set" : "created";
 }
 
-// Return the first change after `after`, or null if there has been none yet.
-async function replay(path, params, after, signal) {
-  const response = await send(
-    path,
-    { ...params, waitIndex: after + 1 },
-    { signal, headers: HEARTBEATS },
-  );
-  if (response.headers.has("Kvd-Waiting"))
-    return response.body.cancel().then(() => null);
-  for await (const event of readLines(response)) return eventChange(event);
-  throw new ApiError(0, "no-response", "The member is not responding.");
+function nodeSnapshot(node) {
+  if (node?.value == null) return undefined;
+  const snapshot = snapshotOf(binaryOf(node.value));
+  return mayHaveLostBytes(node.value) ? { size: snapshot.size } : snapshot;
 }
 
-// A streaming watch cannot start in the past, so earlier changes are fetched one by one.
-async function watch(path, { recursive, cursor, signal }, on) {
-  const spelling = permitted(path, recursive) ?? permitted(path);
-  if (!spelling) throw forbidden("v2", path);
-  const params = { wait: true, recursive: Boolean(recursive && permitted(path, true)) };
-  const live = await send(
-    spelling,
-    { ...params, stream: true },
-    { signal, headers: HEARTBEATS },
-  );
-  const deliver = (change) => {
-    cursor.after = change.index;
-    on.changes([change]);
-  };
-  const start = indexOf(live);
-  while (cursor.after < start) {
-    try {
-      const change = await replay(spelling, params, cursor.after, signal);
-      on.data();
-      if (change && change.index <= start) deliver(change);
-      else cursor.after = start;
-    } catch (error) {
-      if (error.code !== "compacted") throw error;
-      cursor.after = Math.min(start, Number(/\[(\d+)\//.exec(error.data.cause)[1]) - 1);
-      on.missed(cursor.after);
+const toChange = (event) => ({
+  root: "v2",
+  path: event.node.key,
+  index: event.node.modifiedIndex,
+  action: event.action,
+  kind: kindOf(event),
+  dir: event.node.dir,
+  ttl: event.node.ttl,
+  before: nodeSnapshot(event.prevNode),
+  after: nodeSnapshot(event.node),
+});
+
+/**
+ * Yield the next update after the cursor, up to index `end`, and advance the cursor.
+ */
+async function* replayOne(openWatch, cursor, end) {
+  try {
+    const response = await openWatch({ waitIndex: cursor.after + 1 });
+    if (response.headers.has("Kvd-Waiting")) {
+      response.close();
+      cursor.after = end;
+      return;
     }
+    const change = toChange(await response.json());
+    if (change.index <= end) yield { changes: [change] };
+    cursor.after = Math.min(end, change.index);
+  } catch (error) {
+    if (error.code !== "compacted") throw error;
+    const [, oldest] = /\[(\d+)\//.exec(error.details.cause);
+    const missedUntil = Math.min(end, Number(oldest) - 1);
+    yield { missedUntil };
+    cursor.after = missedUntil;
   }
-  for await (const event of readLines(live, on.data)) deliver(eventChange(event));
 }
 
-export const v2 = { list, entry, names, watch, readable };
+async function* watch({ path, recursive }, cursor, context) {
+  const subtree = recursive && permittedSpelling(path, { recursive });
+  const spelling = subtree || permittedSpelling(path);
+  if (!spelling) throw forbidden(path);
+  const openWatch = (options) => {
+    const params = { wait: true, recursive: Boolean(subtree), ...options };
+    return requestV2(spelling, { params, headers: HEARTBEATS }, context);
+  };
+  // A stream cannot start in the past, so earlier changes are fetched one by one.
+  const stream = await openWatch({ stream: true });
+  const start = indexOf(stream);
+  while (cursor.after < start) yield* replayOne(openWatch, cursor, start);
+  yield { isLive: true };
+  for await (const event of stream.lines()) {
+    yield { changes: [toChange(event)] };
+    cursor.after = event.node.modifiedIndex;
+  }
+}
+
+/** The v2 implementation of the Store in keys.js. */
+export const v2 = { readEntry, readNames, readablePaths, watch };

@@ -1,51 +1,110 @@
-import { sleep } from "./http.js";
-import { stores } from "./keys.js";
+// Watches that resume after any interruption.
 
-// How many indexes or revisions before the present a screen replays when it opens.
+import { useLayoutEffect, useState } from "../lib/preact.js";
+import { isFinal } from "./http.js";
+import { stores } from "./keys.js";
+import { v2 } from "./v2.js";
+import { v3 } from "./v3.js";
+
+/**
+ * @typedef {object} Change
+ * @property {string} path
+ * @property {number} index
+ * @property {string} action The API's name for the change.
+ * @property {"created" | "set" | "deleted" | "expired"} kind
+ * @property {{size: number, text?: string}} [before] The previous value, if any.
+ * @property {{size: number, text?: string}} [after] The new value, if any.
+ */
+
+/** How many indexes or revisions before the present a screen replays when it opens. */
 export const REPLAYED = 200;
 
-const SILENCE_MS = 20_000;
+const RECONNECT_MS = 1000;
+const RECONNECT_AFTER_REJECTION_MS = 5000;
+const CONNECTING = { state: "connecting" };
+const LIVE = { state: "live" };
 
-// Report the changes of a path after index `after`, and resume after any interruption. `on` has the
-// handlers `changes(list)`, `missed(index)` for discarded history, and `broken(error)`. A hidden tab
-// disconnects, because browsers allow only six connections per host. Returns a function that stops.
-export function follow(root, path, { after, ...options }, on) {
-  const cursor = { after: Math.max(0, after) };
-  const stopped = new AbortController();
-  let attempt = null;
-  const run = async () => {
-    while (!stopped.signal.aborted) {
-      const current = (attempt = new AbortController());
-      const signal = AbortSignal.any([current.signal, stopped.signal]);
-      let timer;
-      const data = () => {
-        clearTimeout(timer);
-        timer = setTimeout(() => current.abort(), SILENCE_MS);
-      };
-      let problem = null;
-      if (!document.hidden) {
-        data();
-        const handlers = {
-          data,
-          changes: (list) => signal.aborted || on.changes(list),
-          missed: (index) => on.missed?.(index),
-        };
-        problem = await stores[root]
-          .watch(path, { ...options, cursor, signal }, handlers)
-          .catch((error) => error);
-      }
-      if (problem?.status && !signal.aborted) on.broken?.(problem);
-      clearTimeout(timer);
-      current.abort();
-      if (problem?.code === "forbidden") return;
-      await sleep(problem?.status ? 5000 : 1000);
-    }
+class Watch {
+  #target;
+  #cursor;
+  #onStatus;
+  #connection = null;
+  #timer = null;
+
+  constructor(target, onStatus) {
+    this.#target = target;
+    this.#cursor = { after: Math.max(0, target.after) };
+    this.#onStatus = onStatus;
+  }
+
+  /** Reconnect, unless the tab is hidden: all tabs share six connections per host. */
+  restart = () => {
+    this.stop();
+    this.#onStatus(CONNECTING);
+    if (!document.hidden) this.#connect();
   };
-  document.addEventListener(
-    "visibilitychange",
-    () => document.hidden && attempt.abort(),
-    { signal: stopped.signal },
-  );
-  run();
-  return () => stopped.abort();
+
+  stop() {
+    clearTimeout(this.#timer);
+    this.#connection?.abort();
+  }
+
+  async #connect() {
+    this.#connection = new AbortController();
+    const { signal } = this.#connection;
+    const error = await this.#deliverUpdates(signal).catch((reason) => reason);
+    if (signal.aborted) return;
+    this.stop();
+    const isRetrying = !(error && isFinal(error));
+    this.#onStatus(
+      error
+        ? { state: "failed", error, isRetrying, refresh: this.restart }
+        : CONNECTING,
+    );
+    if (!isRetrying) return;
+    const delayMs = error?.status ? RECONNECT_AFTER_REJECTION_MS : RECONNECT_MS;
+    this.#timer = setTimeout(() => this.#connect(), delayMs);
+  }
+
+  async #deliverUpdates(signal) {
+    const { root, onChanges, onMissed } = this.#target;
+    const updates = stores[root].watch(this.#target, this.#cursor, { signal });
+    for await (const { isLive, changes, missedUntil } of updates) {
+      if (signal.aborted) return;
+      if (isLive) this.#onStatus(LIVE);
+      else if (changes) onChanges(changes);
+      else onMissed(missedUntil);
+    }
+  }
+}
+
+/**
+ * Watch a path while `target` is given, and start over when `identity` changes.
+ *
+ * @param {object} [target]
+ * @param {"v2" | "v3"} target.root
+ * @param {string} target.path
+ * @param {number} target.after Changes after this index are reported.
+ * @param {boolean} [target.recursive]
+ * @param {boolean} [target.withPrevious] Whether v3 changes need their `before`.
+ * @param {(changes: Change[]) => void} target.onChanges
+ * @param {(index: number) => void} target.onMissed The member has discarded the
+ *   changes up to this index.
+ * @returns {{state: "connecting" | "live" | "failed"}} A failed watch also has `error`,
+ *   `isRetrying` and `refresh`, like a failed query.
+ */
+export function useWatch(target, identity) {
+  const [status, setStatus] = useState(CONNECTING);
+  useLayoutEffect(() => {
+    setStatus(CONNECTING);
+    if (!target) return undefined;
+    const watch = new Watch(target, setStatus);
+    watch.restart();
+    document.addEventListener("visibilitychange", watch.restart);
+    return () => {
+      document.removeEventListener("visibilitychange", watch.restart);
+      watch.stop();
+    };
+  }, [identity, Boolean(target)]);
+  return status;
 }

@@ -1,79 +1,154 @@
-// The key editor, which writes through the v2 and v3 APIs. Every write is conditional, so a
-// concurrent change is shown to the user instead of being overwritten.
+// Writes to the v2 and v3 stores. They are conditional, so that a concurrent change is
+// reported instead of overwritten, and they are never retried.
 
 import { binaryOf, hexOf } from "../lib/bytes.js";
-import { ApiError } from "./http.js";
-import { send } from "./v2.js";
-import { call, prefixRange, rangeFields } from "./v3.js";
+import { useLayoutEffect, useState } from "../lib/preact.js";
+import { callV3 } from "./gateway.js";
+import { ApiError, isFinal } from "./http.js";
+import { secondsLeft, stores } from "./keys.js";
+import { refreshQueries } from "./query.js";
+import { requestV2 } from "./v2.js";
+import { prefixRange, rangeFields } from "./v3.js";
 
-export const CONFLICT = "conflict";
+/**
+ * The result of a write. After "conflict" or "rejected", it has had no effect.
+ *
+ * @typedef {object} Outcome
+ * @property {"applied" | "conflict" | "rejected" | "unknown"} state
+ * @property {string} [message] Why the write was rejected, or its result is unknown.
+ */
 
-// Explain the errors that mean something else for a write.
-function writeFailed(error) {
-  if (!error.status)
-    throw new ApiError(
-      0,
-      error.code,
-      "No response. The change may or may not have been applied.",
-    );
-  throw error.code === "not-found" && error.data.errorCode === 100
-    ? new ApiError(error.status, CONFLICT, error.message)
-    : error;
-}
-
+// No data arrives while a value is uploaded, which can take long on a slow link.
+const CONTEXT = { silenceMs: 60_000 };
 const FORM = { "Content-Type": "application/x-www-form-urlencoded" };
-const v2 = (method, path, params, body) =>
-  send(path, params, { method, headers: FORM, body }).catch(writeFailed);
-const v3 = (method, message) => call(method, message).catch(writeFailed);
 
-async function transact(compare, success) {
-  const { succeeded } = await v3("kv/txn", { compare: [compare], success: [success] });
-  if (!succeeded)
-    throw new ApiError(412, CONFLICT, "Another client modified this key.");
+async function writeV2(method, path, params, body) {
+  const response = await requestV2(
+    path,
+    { method, params, body, headers: FORM },
+    CONTEXT,
+  );
+  response.close();
 }
 
-const formEncode = (binary) =>
-  "value=" + binary.replace(/[^\w.~-]/g, (byte) => `%${hexOf(byte)}`);
+async function transact(compare, operation) {
+  const message = { compare: [{ target: "MOD", ...compare }], success: [operation] };
+  const { succeeded } = await callV3("kv/txn", message, CONTEXT);
+  if (!succeeded) throw new ApiError(412, "conflict", "The comparison failed.");
+}
 
-// Overwrite the value that has index `prevIndex`, or create the key if that is missing. `ttl` is in
-// seconds, 0 for none. `keepLease` keeps a v3 key's lease.
-export async function save({ root, path, binary, prevIndex, ttl, keepLease }) {
-  if (root === "v2") {
-    const condition = prevIndex ? { prevIndex } : { prevExist: "false" };
-    return v2("PUT", path, { ...condition, ttl: ttl || null }, formEncode(binary));
+function putV2({ path, binary, base, ttl }) {
+  const condition = base ? { prevIndex: base.modified } : { prevExist: "false" };
+  const keptTtl =
+    base?.countdown && Math.max(1, Math.ceil(secondsLeft(base.countdown)));
+  const value = binary.replace(/[^\w.~-]/g, (byte) => `%${hexOf(byte)}`);
+  return writeV2(
+    "PUT",
+    path,
+    { ...condition, ttl: (ttl ?? keptTtl) || null },
+    `value=${value}`,
+  );
+}
+
+async function leaseFields({ base, ttl }) {
+  if (ttl === null && base?.lease) return { ignore_lease: true };
+  if (!ttl) return {};
+  try {
+    const { ID } = await callV3("lease/grant", { TTL: String(ttl) }, CONTEXT);
+    return { lease: ID };
+  } catch (error) {
+    throw new ApiError(error.status, "not-sent", `Nothing was saved. ${error.message}`);
   }
-  const key = btoa(binaryOf(path));
-  const lease =
-    ttl && !keepLease
-      ? { lease: (await v3("lease/grant", { TTL: String(ttl) })).ID }
-      : {};
-  const put = {
-    key,
-    value: btoa(binary),
-    ...(keepLease ? { ignore_lease: true } : lease),
-  };
-  return transact(
-    { key, target: "MOD", result: "EQUAL", mod_revision: String(prevIndex ?? 0) },
+}
+
+async function putV3(write) {
+  const key = btoa(binaryOf(write.path));
+  const put = { key, value: btoa(write.binary), ...(await leaseFields(write)) };
+  const revision = String(write.base?.modified ?? 0);
+  await transact(
+    { key, result: "EQUAL", mod_revision: revision },
     { request_put: put },
   );
 }
 
-// Delete a directory, or a key if it still has index `modified`. A v3 directory must be unchanged
-// since revision `index`; v2 has no such condition.
-export async function remove({ root, path, dir, count, modified, index }) {
-  if (root === "v2")
-    return v2(
-      "DELETE",
-      path,
-      dir ? { recursive: count > 0, dir: true } : { prevIndex: modified },
-    );
-  const key = btoa(binaryOf(path));
-  const range = dir ? rangeFields(prefixRange(binaryOf(path))) : { key };
-  const seen = dir
-    ? { result: "LESS", mod_revision: String(index + 1) }
-    : { result: "EQUAL", mod_revision: String(modified) };
-  return transact(
-    { ...range, target: "MOD", ...seen },
-    { request_delete_range: range },
-  );
+function deleteV2({ kind, path, count, modified }) {
+  const params =
+    kind === "directory"
+      ? { dir: true, recursive: count > 0 }
+      : { prevIndex: modified };
+  return writeV2("DELETE", path, params);
+}
+
+function deleteV3({ kind, path, index, modified }) {
+  const key = binaryOf(path);
+  const range =
+    kind === "directory" ? rangeFields(prefixRange(key)) : { key: btoa(key) };
+  const condition =
+    kind === "directory"
+      ? { result: "LESS", mod_revision: String(index + 1) }
+      : { result: "EQUAL", mod_revision: String(modified) };
+  return transact({ ...range, ...condition }, { request_delete_range: range });
+}
+
+function outcomeOf({ status, code, message }) {
+  if (code === "conflict" || code === "not-found") return { state: "conflict" };
+  // A timeout, or a proxy's error, can follow a write that the cluster has applied.
+  const isRejected = code === "not-sent" || (status >= 400 && status < 500);
+  return { state: isRejected ? "rejected" : "unknown", message };
+}
+
+/**
+ * Wait for the Outcome of a write. `hasEffect(entry)` recognizes the write's result.
+ *
+ * A browser silently repeats a request if a reused connection closes before the
+ * response. The second copy then conflicts with the first, so a conflict needs a second
+ * look.
+ */
+async function settle({ root, path }, request, hasEffect) {
+  const outcome = await request.then(() => ({ state: "applied" }), outcomeOf);
+  refreshQueries((query) => query.source.key[0] === root && !query.isManual);
+  if (outcome.state !== "conflict") return outcome;
+  try {
+    const entry = await stores[root].readEntry(path, {}, {});
+    if (!hasEffect(entry)) return outcome;
+    return { state: "unknown", message: "The member did not confirm the change." };
+  } catch (error) {
+    return isFinal(error) ? outcome : { state: "unknown", message: error.message };
+  }
+}
+
+/**
+ * Write a key if it is unchanged, and return the Outcome.
+ *
+ * @param {object} write Has the `root`, the `path` and the `binary` value.
+ * @param {Entry | null} write.base The key as the user saw it, or null to create it.
+ * @param {number | null} write.ttl In seconds. 0 removes the TTL, and null keeps it.
+ */
+export function saveKey(write) {
+  const put = write.root === "v2" ? putV2 : putV3;
+  return settle(write, put(write), ({ binary }) => binary === write.binary);
+}
+
+/** Delete an Entry if it is unchanged (or a v2 directory), and return the Outcome. */
+export function deleteEntry(entry) {
+  const remove = entry.root === "v2" ? deleteV2 : deleteV3;
+  return settle(entry, remove(entry), ({ kind }) => kind === "missing");
+}
+
+/**
+ * Track a form's write as `[write, run]`. `run` takes the promise of an Outcome.
+ *
+ * `write` is that Outcome, or has the state "idle" or "pending". `onSettled` also gets
+ * the Outcome, unless the user has left the form.
+ */
+export function useWrite(onSettled) {
+  const [write, setWrite] = useState({ state: "idle" });
+  useLayoutEffect(() => {
+    if (write.state !== "idle" && write.state !== "pending") onSettled(write);
+  }, [write]);
+  const run = async (outcome) => {
+    setWrite({ state: "pending" });
+    setWrite(await outcome);
+  };
+  return [write, run];
 }

@@ -2,29 +2,40 @@
 
 import { decodePath, encodeName } from "./paths.js";
 
-const TEXT_MAX = 1 << 20;
-const CHANGE_MAX = 16 << 10;
-const HEAD_BYTES = 256;
+const TEXT_BYTES_MAX = 1 << 20;
+const SNAPSHOT_BYTES_MAX = 16 << 10;
 const PREVIEW_CHARACTERS = 80;
-
-const isAscii = (text) => !/[^\0-\x7f]/.test(text);
-export const binaryOf = (text) => (isAscii(text) ? text : unescape(encodeName(text)));
-export const arrayOf = (binary) =>
-  Uint8Array.from(binary, (character) => character.charCodeAt(0));
-export const hexOf = (character) =>
-  character.charCodeAt(0).toString(16).padStart(2, "0");
-
-// Decode a key. Invalid UTF-8 becomes lone surrogates, which `binaryOf` restores.
-export const textOf = (binary) =>
-  isAscii(binary)
-    ? binary
-    : decodePath(binary.replace(/[%\x80-\xff]/g, (byte) => `%${hexOf(byte)}`));
+const CONTROL_BYTE = /[^\t\n\r -~\x80-\xff]/;
 
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-// Decode a value, or return undefined if it is not printable text.
-function printable(binary) {
-  if (/[\0-\x08\x0b\x0c\x0e-\x1f\x7f]/.test(binary)) return undefined;
+const isAscii = (text) => !/[\x80-\uffff]/.test(text);
+
+/** Encode text as a binary string of UTF-8. */
+export const binaryOf = (text) => (isAscii(text) ? text : unescape(encodeName(text)));
+
+/** Convert a binary string to a Uint8Array. */
+export const arrayOf = (binary) =>
+  Uint8Array.from(binary, (byte) => byte.charCodeAt(0));
+
+/** Return the two hexadecimal digits of one byte of a binary string. */
+export const hexOf = (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0");
+
+/** Read a File as a binary string. */
+export async function readBinaryFile(file) {
+  const bytes = new Uint8Array(await file.arrayBuffer());
+  return Array.from(bytes, (byte) => String.fromCharCode(byte)).join("");
+}
+
+/** Decode a key. Invalid UTF-8 becomes lone surrogates, which `binaryOf` restores. */
+export function textOf(binary) {
+  if (isAscii(binary)) return binary;
+  return decodePath(binary.replace(/[%\x80-\xff]/g, (byte) => `%${hexOf(byte)}`));
+}
+
+/** Decode a value, or return undefined if it is not printable text. */
+function printableText(binary) {
+  if (CONTROL_BYTE.test(binary)) return undefined;
   try {
     return isAscii(binary) ? binary : utf8.decode(arrayOf(binary));
   } catch {
@@ -32,34 +43,32 @@ function printable(binary) {
   }
 }
 
-// A value for a listing: {size, text, value}. The copy lets the browser free a long value.
+/** Return `{size, preview}` for a listing. A binary value has no preview. */
 export function previewOf(binary) {
-  const text = printable(binary);
+  const text = printableText(binary);
+  // A slice would keep the whole value in memory, so the characters are copied.
+  const preview = text && [...text.slice(0, PREVIEW_CHARACTERS)].join("");
+  return { size: binary.length, preview };
+}
+
+/** Return `{binary, size, isText, text}`. A huge or binary value has no `text`. */
+export function decodeValue(binary) {
+  const text = printableText(binary);
   return {
+    binary,
     size: binary.length,
-    text: text != null,
-    value: text && [...text.slice(0, PREVIEW_CHARACTERS)].join(""),
+    isText: text !== undefined,
+    text: binary.length <= TEXT_BYTES_MAX ? text : undefined,
   };
 }
 
-// A value in full if it is text of moderate size, or else its first bytes in hex as `head`.
-export function describeBinary(binary) {
-  const text = printable(binary);
-  const shown =
-    text != null && binary.length <= TEXT_MAX
-      ? { value: text }
-      : { head: Array.from(binary.slice(0, HEAD_BYTES), hexOf).join("") };
-  return { binary, size: binary.length, text: text != null, ...shown };
+/**
+ * Return `{size, text}` for a list of changes. A long or binary value has no `text`.
+ */
+export function snapshotOf(binary) {
+  const text = binary.length <= SNAPSHOT_BYTES_MAX ? printableText(binary) : undefined;
+  return { size: binary.length, text };
 }
 
-// The values before and after a change. Long and binary ones have only their size.
-export function changeOf(old, now) {
-  const shown = (binary) =>
-    binary != null && binary.length <= CHANGE_MAX ? printable(binary) : undefined;
-  return {
-    old: shown(old),
-    old_size: old?.length,
-    new: shown(now),
-    new_size: now?.length,
-  };
-}
+/** Return whether a snapshot exists, but has only a size. */
+export const isOmitted = (snapshot) => Boolean(snapshot) && snapshot.text === undefined;

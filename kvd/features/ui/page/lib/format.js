@@ -22,6 +22,9 @@ export const memberTime = () => Date.now() + clockSkewMs;
 /** Limit a number to the range from `min` to `max`. */
 export const clamp = (value, min, max) => Math.max(min, Math.min(max, value));
 
+/** Return a word with a capital first letter. */
+export const capitalize = (word) => word[0].toUpperCase() + word.slice(1);
+
 const isToday = (ms) => new Date(ms).toDateString() === new Date().toDateString();
 
 /** Formatters. A missing value gives "", and times are in the browser's time zone. */
@@ -59,6 +62,9 @@ export const format = {
     if (minutes < 48 * 60) return format.count(Math.round(minutes / 60), "hour");
     return format.count(Math.round(minutes / (24 * 60)), "day");
   },
+
+  /** The time since a timestamp of the browser's clock, at least "1 s". */
+  age: (ms) => format.duration(Math.max(1, Math.round((Date.now() - ms) / 1000))),
 
   /** "20:21:07" */
   clock: (ms) => (ms == null ? "" : timeOfDay.format(ms)),

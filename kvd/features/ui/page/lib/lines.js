@@ -119,7 +119,7 @@ function alignLines(before, after) {
   return [...diff, ...before.slice(i).map(removed), ...after.slice(j).map(added)];
 }
 
-export function compareLines(before, after) {
+function compareLines(before, after) {
   const shorter = Math.min(before.length, after.length);
   let head = 0;
   while (head < shorter && before[head] === after[head]) head += 1;

@@ -1,6 +1,7 @@
 const SURROGATE_OFFSET = 0xdc00;
 const ESCAPE_LENGTH = "%00".length;
 const UTF8_BYTES_MAX = 4;
+const ANCESTORS_MAX = 100; // A key may have half a million levels.
 
 /** The URL at which the browser reaches the member's APIs, with a final slash. */
 export const CLIENT_URL = new URL("..", location.href).href;
@@ -86,3 +87,34 @@ export function childOf(root, path, { name, dir }) {
   if (root === "v3") return path + name + (dir ? "/" : "");
   return `${path === "/" ? "" : path}/${name}`;
 }
+
+/**
+ * Return whether a path can only be a v3 directory. A v2 path does not show its kind.
+ */
+export const isPrefix = (root, path) =>
+  root === "v3" && (path === "" || path.endsWith("/"));
+
+/** Return the directories above a path, top first, or null if there are too many. */
+export function ancestorsOf(root, path) {
+  const ancestors = [];
+  let directory = path;
+  while (directory !== topOf(root)) {
+    if (ancestors.length === ANCESTORS_MAX) return null;
+    directory = parentOf(root, directory);
+    ancestors.unshift(directory);
+  }
+  return ancestors;
+}
+
+/** Return the last segment of a path. It is empty for a directory such as "a//". */
+export const nameOf = (path) => path.replace(/\/$/, "").split("/").pop();
+
+/** Return a path with a final slash. */
+export const withSlash = (path) => (path.endsWith("/") ? path : `${path}/`);
+
+/** Return whether a name contains `text`, ignoring case. */
+export const nameContains = (name, text) =>
+  name.toLowerCase().includes(text.toLowerCase());
+
+/** What each key space calls a point in its history. The code says `index` for both. */
+export const INDEX_TERMS = { v2: "index", v3: "revision" };

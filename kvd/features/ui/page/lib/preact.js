@@ -3,7 +3,6 @@
 import htm from "../vendor/htm.js";
 import { h, render } from "../vendor/preact.js";
 import {
-  useCallback,
   useEffect,
   useLayoutEffect,
   useMemo,
@@ -11,7 +10,7 @@ import {
   useState,
 } from "../vendor/preact-hooks.js";
 
-export { render, useCallback, useEffect, useLayoutEffect, useMemo, useRef, useState };
+export { render, useEffect, useLayoutEffect, useMemo, useRef, useState };
 
 /** The tag of all templates. It drops line breaks next to a tag or an expression. */
 export const html = htm.bind(h);

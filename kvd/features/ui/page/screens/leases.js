@@ -1,68 +1,156 @@
-import { useLeases } from "../data/leases.js";
+// The Leases screen: v3 leases, and locks with their holders and waiters.
+
+import { leaseTimesSource, lockSource, useLeases } from "../data/leases.js";
+import { useQueries, useQuery } from "../data/query.js";
 import { format } from "../lib/format.js";
 import { link } from "../lib/paths.js";
-import { html, useNow, useState } from "../lib/preact.js";
-import { registerScreen } from "../lib/screens.js";
-import { lifetime, Waiting } from "../widgets/status.js";
+import { html, useState } from "../lib/preact.js";
+import { Button } from "../widgets/controls.js";
+import { Failure, Pending, Ttl, Waiting } from "../widgets/status.js";
 import { Table } from "../widgets/table.js";
 
-const keyLink = (key, text = key) =>
-  html`<a class="mono" href=${link.keys("v3", key)}>${text}</a>`;
-const rest = (count) =>
+const ROWS_MAX = 100;
+const KEYS_SHOWN = 3;
+const LOCK_HEADINGS = ["Name", "Holders", "Next in line", "Waiters", "Fencing token"];
+const LEASE_HEADINGS = ["ID", "Keys", "Expires in", "Granted TTL"];
+
+const KeyLink = ({ path, children = path }) =>
+  html`<a class="mono" href=${link.keys("v3", path)}>${children}</a>`;
+
+const More = ({ count }) =>
   count > 0 && html`<div class="dim">and ${format.number(count)} more</div>`;
-const roleOf = ({ prefix, limit }) =>
-  prefix &&
-  html`<span class="tag">${limit === Infinity ? "reader" : `limit ${format.number(limit)}`}</span> `;
-const contender = (one) =>
-  html`<div>${keyLink(one.key, one.lease)} ${roleOf(one)}<span class="dim">${one.value}</span></div>`;
 
-const lockRow = ({ name, holders, holding, waiters, waiting }) => [
-  keyLink(`${name}/`, name),
-  [holders.map(contender), rest(holding - holders.length)],
-  [waiters.map(contender), rest(waiting - waiters.length)],
-  format.number(waiting),
-  holders.map(({ revision }) => html`<div>${format.number(revision)}</div>`),
-];
-
-const leaseRow = ({ id, keys, count, ttl, granted, at }) => [
-  html`<span class="mono">${id}</span>`,
-  [keys.map((key) => html`<div>${keyLink(key)}</div>`), rest(count - keys.length)],
-  lifetime({ ttl, at }, Date.now()),
-  format.duration(granted),
-];
-
-function Lists({ leases, locks, count, more }) {
-  useNow();
-  const none = html`<p class="dim">None.</p>`;
-  return html`<h2>Locks, semaphores and elections</h2>
-    ${
-      locks.length
-        ? html`<${Table} label="Locks" textColumns=${3} headings=${["Name", "Holders", "Next in line", "Waiters", "Fencing token"]} rows=${locks.map(lockRow)} />`
-        : none
-    }
-    <h2>Leases</h2>
-    ${
-      leases.length
-        ? html`<${Table} label="Leases" textColumns=${2} headings=${["ID", "Keys", "Expires in", "Granted TTL"]} rows=${leases.map(leaseRow)} />`
-        : none
-    }
-    ${rest(count - leases.length)}
-    ${more && html`<p class="note">There are too many locks to list them all.</p>`}`;
+function Contender({ path, id, group, limit, preview }) {
+  const role = limit === Infinity ? "reader" : `limit ${format.number(limit)}`;
+  const tag = group && html`<span class="tag">${role}</span> `;
+  return html`
+    <div>
+      <${KeyLink} path=${path}>${id}<//> ${tag}<span class="dim">${preview}</span>
+    </div>`;
 }
+
+const Contenders = ({ shown, count }) => html`
+  ${shown.map((contender) => html`<${Contender} ...${contender} />`)}
+  <${More} count=${count - shown.length} />`;
+
+function lockRow({ name, query }) {
+  const title = html`<${KeyLink} path="${name}/">${name}<//>`;
+  if (!query.data || query.error) {
+    return [title, html`<${Pending} error=${query.error} />`, null, null, null];
+  }
+  const { holders, holderCount, waiters, waiterCount } = query.data;
+  return [
+    title,
+    html`<${Contenders} shown=${holders} count=${holderCount} />`,
+    html`<${Contenders} shown=${waiters} count=${waiterCount} />`,
+    format.number(waiterCount),
+    holders.map(({ revision }) => html`<div>${format.number(revision)}</div>`),
+  ];
+}
+
+function LockTable({ locks }) {
+  const { read } = useQueries();
+  const rows = locks
+    .slice(0, ROWS_MAX)
+    .map((lock) => ({ name: lock.name, query: read(lockSource(lock)) }))
+    // The user may be able to read a contender's key, but not the whole queue.
+    .filter(({ query }) => query.error?.code !== "forbidden")
+    .map(lockRow);
+  if (!rows.length) return html`<p class="dim">None.</p>`;
+  return html`
+    <${Table} label="Locks" headings=${LOCK_HEADINGS} textColumns=${3} rows=${rows} />
+    <${More} count=${locks.length - ROWS_MAX} />`;
+}
+
+function GrantedTtl({ lease }) {
+  const { data, error } = useQuery(leaseTimesSource(lease));
+  return data ? format.duration(data.granted) : html`<${Pending} error=${error} />`;
+}
+
+const LeaseKeys = ({ shown, count }) => html`
+  ${shown.map((path) => html`<div><${KeyLink} path=${path} /></div>`)}
+  <${More} count=${count - shown.length} />`;
+
+const leaseRow = ({ lease, id, paths, keyCount }) => [
+  html`<span class="mono">${id}</span>`,
+  html`<${LeaseKeys} shown=${paths.slice(0, KEYS_SHOWN)} count=${keyCount} />`,
+  html`<${Ttl} lease=${lease} />`,
+  html`<${GrantedTtl} lease=${lease} />`,
+];
+
+function LeaseTable({ leases }) {
+  if (!leases.length) return html`<p class="dim">None.</p>`;
+  const rows = leases.slice(0, ROWS_MAX).map(leaseRow);
+  return html`
+    <${Table} label="Leases" headings=${LEASE_HEADINGS} textColumns=${2} rows=${rows} />
+    <${More} count=${leases.length - ROWS_MAX} />`;
+}
+
+const Tables = ({ locks, leases }) => html`
+  <h2>Locks, semaphores and elections</h2>
+  <${LockTable} locks=${locks} />
+  <h2>Leases</h2>
+  <${LeaseTable} leases=${leases} />`;
+
+function ScanProgress({ scan, isConfirmed, confirmScan }) {
+  if (!scan) return html`<${Waiting} />`;
+  const total = format.count(scan.total, "key");
+  if (scan.state === "unconfirmed" && !isConfirmed) {
+    return html`
+      <p class="notice">
+        <span>
+          To find leases and locks, this screen reads the names of all ${total}.
+          That slows the member down for a while.
+        </span>
+        <${Button} onClick=${confirmScan}>Scan all keys<//>
+      </p>`;
+  }
+  if (!scan.scanned) return html`<${Waiting} />`;
+  const scanned = format.number(scan.scanned);
+  return html`<p class="dim" role="status">Scanned ${scanned} of ${total} so far.</p>`;
+}
+
+function Results({ match }) {
+  const { found, feeds, ...progress } = useLeases(match);
+  const content = found
+    ? html`<${Tables} ...${found} />`
+    : html`<${ScanProgress} ...${progress} />`;
+  return html`<${Failure} feeds=${feeds} />${content}`;
+}
+
+const NoAccess = ({ user }) => html`
+  <p role="alert">
+    ${user ? `${user} cannot read any v3 keys.` : "Sign in to see leases."}
+  </p>`;
 
 function Leases({ me }) {
   const [match, setMatch] = useState("");
-  const { found, problem, scanned } = useLeases(match, me);
   const label = "Filter by key or lease ID";
-  return html`<main class="screen report" id="leases" aria-label="Leases">
-    <div class="now scroll">
-      <header class="headline">
-        <h1>Leases and locks</h1>
-        <input class="input" type="search" placeholder=${label} aria-label=${label} onInput=${(event) => setMatch(event.target.value)} />
-      </header>
-      ${found ? html`<${Lists} ...${found} />` : problem ? html`<p role="alert">${problem.message}</p>` : scanned ? html`<p class="dim" role="status">Scanned ${format.count(scanned, "key")} so far.</p>` : html`<${Waiting} />`}
-    </div>
-  </main>`;
+  const content = me.read.v3.length
+    ? html`<${Results} match=${match} />`
+    : html`<${NoAccess} user=${me.user} />`;
+  return html`
+    <main class="screen report" id="leases" aria-label="Leases">
+      <div class="now scroll">
+        <header class="headline">
+          <h1>Leases and locks</h1>
+          <input
+            class="input"
+            type="search"
+            placeholder=${label}
+            aria-label=${label}
+            onInput=${(event) => setMatch(event.target.value)}
+          />
+        </header>
+        ${content}
+      </div>
+    </main>`;
 }
 
-registerScreen({ name: "leases", title: "Leases", hotkey: "l", component: Leases });
+/** The Screen for "#/leases". */
+export const leasesScreen = {
+  name: "leases",
+  title: "Leases",
+  hotkey: "l",
+  component: Leases,
+};

@@ -1,148 +1,180 @@
-// The search field in the header. It opens a path directly, and searches for other text.
+// The search field in the header. It opens a path directly, and searches for other
+// text.
 
-import { stores } from "../data/keys.js";
+import { namesSource } from "../data/keys.js";
+import { useQuery } from "../data/query.js";
 import { format } from "../lib/format.js";
-import { link, navigate } from "../lib/paths.js";
-import { html, useEffect, useMemo, useRef, useState } from "../lib/preact.js";
+import { link, nameContains, navigate } from "../lib/paths.js";
+import {
+  html,
+  useLayoutEffect,
+  useMemo,
+  useRef,
+  useState,
+  useTimer,
+} from "../lib/preact.js";
 import { Icon } from "../widgets/controls.js";
+import { keyHandler, useShortcuts } from "../widgets/keyboard.js";
+import { ManualRefresh } from "../widgets/status.js";
 
-const WAIT_MS = 250;
+const TYPING_MS = 250;
+const SEARCH_CHARACTERS_MIN = 2;
 const HITS_SHOWN = 12;
 const HITS_MAX = 200;
 const NAMES_MAX = 2_000_000;
 
-// Search the names of a store: {hits, searched, done, more}. The names are downloaded as far as
-// needed, and kept until the field is cleared.
-function useSearch(root, text) {
-  const [found, setFound] = useState(null);
-  const source = useMemo(
-    () => ({ names: stores[root].names(), batches: [] }),
-    [root, text === ""],
-  );
-  useEffect(() => {
-    if (text.length < 2) return undefined;
-    let stopped = false;
-    const search = async () => {
-      const wanted = text.toLowerCase();
-      let [hits, searched] = [[], 0];
-      for (let at = 0; ; at += 1) {
-        const { value: names = [], done } = await (source.batches[at] ??=
-          source.names.next());
-        if (stopped) return;
-        hits = hits.concat(names.filter((name) => name.toLowerCase().includes(wanted)));
-        searched += names.length;
-        const more = hits.length > HITS_MAX || searched >= NAMES_MAX;
-        setFound({
-          text,
-          hits: hits.slice(0, HITS_MAX),
-          searched,
-          more,
-          done: done || more,
-        });
-        if (done || more) return;
-      }
-    };
-    const fail = ({ message }) =>
-      stopped || setFound({ text, hits: [], done: true, problem: message });
-    const timer = setTimeout(() => search().catch(fail), WAIT_MS);
-    return () => {
-      stopped = true;
-      clearTimeout(timer);
-    };
-  }, [source, text]);
-  return found?.text === text ? found : null;
+/**
+ * Return a function that finds `text` in batches of names, and searches each only once.
+ */
+function createMatcher(text) {
+  const hitsByBatch = new WeakMap();
+  const searchBatch = (names) => {
+    if (!hitsByBatch.has(names)) {
+      const hits = names.filter((name) => nameContains(name, text));
+      hitsByBatch.set(names, hits.slice(0, HITS_MAX));
+    }
+    return hitsByBatch.get(names);
+  };
+  return ({ batches }) => batches.flatMap(searchBatch).slice(0, HITS_MAX);
 }
 
-function summary({ hits, searched, done, more, problem }) {
-  if (problem) return problem;
-  if (!done) return `Searching, ${format.number(searched)} names so far`;
-  const names = `${more ? "the first " : ""}${format.count(searched, "name")}`;
-  if (!hits.length) return `No matches in ${names}.`;
-  return `${hits.length === HITS_MAX ? "At least " : ""}${format.count(hits.length, "match", "matches")} in ${names}`;
-}
-
-export function Find({ root, roots }) {
+/** Search the names of a store once typing pauses: `{query, hits, isFinished}`. */
+function useSearch(root, typed) {
   const [text, setText] = useState("");
-  const [open, setOpen] = useState(false);
-  const [moved, setMoved] = useState(null);
-  const [entered, setEntered] = useState(false);
-  const field = useRef(null);
-  const found = useSearch(root, text);
+  const typingTimer = useTimer(() => setText(typed), TYPING_MS);
+  useLayoutEffect(typingTimer.restart, [typed]);
+  const findHits = useMemo(() => createMatcher(text), [text]);
+  const wantsMore = (names) =>
+    names.count < NAMES_MAX && findHits(names).length < HITS_MAX;
+  const isActive = Math.min(text.length, typed.length) >= SEARCH_CHARACTERS_MIN;
+  const query = useQuery(isActive && namesSource(root, wantsMore));
+  if (!isActive || text !== typed) return { hits: [], isFinished: false };
+  const hits = query.data ? findHits(query.data) : [];
+  return { query, hits, isFinished: query.state !== "loading" };
+}
 
-  const exact =
-    text.startsWith("/") || root === "v3" ? [{ path: text, exact: true }] : [];
-  const matches = found?.hits ?? [];
-  const hits = matches.filter((path) => path !== text).slice(0, HITS_SHOWN);
-  const choices = text ? [...exact, ...hits.map((path) => ({ path }))] : [];
-  // Enter opens the only match, so it waits until the search can tell. A second Enter does not wait.
-  const isLiteral = text.length < 2 || text.endsWith("/") || matches.includes(text);
-  const isDecided = moved !== null || isLiteral || found?.done || matches.length > 1;
-  const at =
-    moved ?? (!isLiteral && found?.done && matches.length === 1 ? exact.length : 0);
-  const leave = () => {
-    setOpen(false);
-    setEntered(false);
+function describeSearch({ query, hits, isFinished }) {
+  if (query.error) return query.error.message + (query.isRetrying ? " Retrying…" : "");
+  const { count = 0, next } = query.data ?? {};
+  if (!isFinished) return `Searching, ${format.number(count)} names so far`;
+  const names = (next ? "the first " : "") + format.count(count, "name");
+  if (!hits.length) return `No matches in ${names}.`;
+  const matches = format.count(hits.length, "match", "matches");
+  return `${hits.length === HITS_MAX ? "At least " : ""}${matches} in ${names}`;
+}
+
+/**
+ * Return the `choices` to offer, and the position of the one that Enter opens.
+ *
+ * That is the only match, if there is just one. `best` is null until the search can
+ * tell.
+ */
+function suggest(root, text, { hits, isFinished }) {
+  const isPath = text.startsWith("/") || (root === "v3" && text !== "");
+  const others = hits.filter((path) => path !== text).slice(0, HITS_SHOWN);
+  const choices = isPath ? [text, ...others] : others;
+  const isLiteral =
+    text.length < SEARCH_CHARACTERS_MIN || text.endsWith("/") || hits.includes(text);
+  if (isLiteral || hits.length > 1) return { choices, best: 0 };
+  return { choices, best: isFinished ? Math.max(0, choices.length - 1) : null };
+}
+
+function Suggestions({ isOpen, text, search, choices, selected, onChoose }) {
+  const renderChoice = (path, position) => html`
+    <li
+      key=${path}
+      id="hit-${position}"
+      role="option"
+      aria-selected=${position === selected}
+      onClick=${() => onChoose(path)}
+    >
+      ${path === text && html`<span class="dim">Open </span>`}${path}
+    </li>`;
+  const summary =
+    search.query &&
+    html`
+      <p class="dim" role="status">${describeSearch(search)}</p>
+      <${ManualRefresh} query=${search.query} subject="This search" />`;
+  const keepFocus = (event) => event.preventDefault();
+  return html`
+    <div class="hits" hidden=${!isOpen} onMouseDown=${keepFocus}>
+      <ul role="listbox" id="hits" aria-label="Keys">${choices.map(renderChoice)}</ul>
+      ${summary}
+    </div>`;
+}
+
+/** Return the props of `Suggestions`, and the `listeners` for the input in `field`. */
+function useCombobox(root, field) {
+  const [text, setText] = useState("");
+  // "closed", "open", or "submitted" while Enter waits for the search.
+  const [state, setState] = useState("closed");
+  const [picked, setPicked] = useState(null);
+  const isOpen = state !== "closed" && text !== "";
+  const search = useSearch(root, isOpen ? text : "");
+  const { choices, best } = suggest(root, text, search);
+  const isDecided = (picked ?? best) !== null;
+  const selected = picked ?? best ?? 0;
+
+  const clear = () => {
     setText("");
+    setState("closed");
     field.current.blur();
   };
-  const enter = (choice = choices[at] ?? { path: `/${text}` }) => {
-    if (text) navigate(link.keys(root, choice.path));
-    leave();
+  const onChoose = (path = choices[selected] ?? `/${text}`) => {
+    if (text) navigate(link.keys(root, path));
+    clear();
   };
-  useEffect(() => {
-    if (entered && isDecided) enter();
-  }, [entered, isDecided]);
-  const press = (event) => {
-    const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
-    if (step && choices.length) setMoved((at + step + choices.length) % choices.length);
-    else if (event.key === "Enter" && (entered || isDecided)) enter();
-    else if (event.key === "Enter") setEntered(true);
-    else if (event.key === "Escape") leave();
-    else return;
-    event.preventDefault();
+  const move = (step) => {
+    if (choices.length) setPicked((selected + step + choices.length) % choices.length);
   };
-  const type = (event) => {
-    setText(event.target.value);
-    setMoved(null);
-    setEntered(false);
-    setOpen(true);
+  useLayoutEffect(() => {
+    if (state === "submitted" && isDecided) onChoose();
+  }, [state, isDecided]);
+
+  const listeners = {
+    onInput(event) {
+      setText(event.target.value);
+      setPicked(null);
+      setState("open");
+    },
+    onBlur: () => setState("closed"),
+    onKeyDown: keyHandler({
+      ArrowDown: () => move(1),
+      ArrowUp: () => move(-1),
+      // A second Enter does not wait.
+      Enter: () => (state === "submitted" ? onChoose() : setState("submitted")),
+      Escape: clear,
+    }),
   };
-  const shown = open && text !== "";
+  return { isOpen, text, search, choices, selected, onChoose, listeners };
+}
+
+/** The search field for the key space `root`, which is one of the user's `roots`. */
+export function Find({ root, roots }) {
+  const field = useRef(null);
+  const { listeners, ...suggestions } = useCombobox(root, field);
+  const { isOpen, text, choices, selected } = suggestions;
+  useShortcuts({ "/": () => field.current.focus() });
   const label = roots.length > 1 ? `Go to a ${root} key` : "Go to a key";
-  return html`<div class="find" onFocusOut=${() => (setOpen(false), setEntered(false))}>
-    <label class="field">
-      <${Icon} name="find" />
-      <input
-        ref=${field}
-        value=${text}
-        placeholder=${label}
-        aria-label=${label}
-        role="combobox"
-        aria-expanded=${shown}
-        aria-controls="hits"
-        aria-activedescendant=${shown && choices.length ? `hit-${at}` : null}
-        autocomplete="off"
-        spellcheck=${false}
-        onInput=${type}
-        onKeyDown=${press}
-      />
-      <kbd>/</kbd>
-    </label>
-    <div class="hits" hidden=${!shown}>
-      <ul role="listbox" id="hits" aria-label="Keys">
-        ${choices.map(
-          (choice, number) => html`<li
-            key=${choice.path}
-            id=${`hit-${number}`}
-            role="option"
-            aria-selected=${number === at}
-            onMouseDown=${(event) => (event.preventDefault(), enter(choice))}
-          >
-            ${choice.exact && html`<span class="dim">Open </span>`}${choice.path}
-          </li>`,
-        )}
-      </ul>
-      ${found && html`<p class="dim" role="status">${summary(found)}</p>`}
-    </div>
-  </div>`;
+  return html`
+    <div class="find">
+      <label class="field">
+        <${Icon} name="find" />
+        <input
+          ref=${field}
+          value=${text}
+          placeholder=${label}
+          role="combobox"
+          aria-label=${label}
+          aria-expanded=${isOpen}
+          aria-controls="hits"
+          aria-activedescendant=${isOpen && choices.length ? `hit-${selected}` : null}
+          autocomplete="off"
+          spellcheck=${false}
+          ...${listeners}
+        />
+        <kbd>/</kbd>
+      </label>
+      <${Suggestions} ...${suggestions} />
+    </div>`;
 }

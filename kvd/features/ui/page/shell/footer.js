@@ -1,58 +1,67 @@
-import { api } from "../data/http.js";
-import { format } from "../lib/format.js";
-import { html, useEffect, useNow, useState } from "../lib/preact.js";
-import { shortcuts } from "../widgets/keyboard.js";
+// The footer, which says how current the screen is, and the banner for an outage.
 
-// If the member is unreachable, keep the page and link to the other members.
-export function UnreachableBanner({ me, since, others }) {
-  const now = useNow();
+import { screenFreshness } from "../data/query.js";
+import { storeIndex } from "../data/session.js";
+import { capitalize, format } from "../lib/format.js";
+import { INDEX_TERMS, withSlash } from "../lib/paths.js";
+import { html, useNow, useState } from "../lib/preact.js";
+import { KeyCaps, shortcuts } from "../widgets/keyboard.js";
+import { Failure } from "../widgets/status.js";
+
+const HINTS = [
+  ["/", "go to a key"],
+  ["j k", "move"],
+  ["w", "watch"],
+  ["?", "help"],
+];
+
+const FRESHNESS_TEXTS = {
+  live: () => "Live",
+  loading: () => "Loading…",
+  old: (since) => `Some data is ${format.age(since)} old`,
+  failed: () => "Some data failed to load. Retrying…",
+  disconnected: () => "Disconnected",
+};
+
+const renderHint = ([keys, description]) =>
+  html`<span><${KeyCaps} keys=${keys} />${description}</span>`;
+
+/** The footer. It is empty until `me` is known. */
+export function Footer({ me, isConnected }) {
+  useNow();
+  if (!me) return html`<footer class="foot" />`;
+  const { state, since } = isConnected ? screenFreshness() : { state: "disconnected" };
+  const proxy = me.proxy_address && ` through a proxy at ${me.proxy_address}`;
+  const indexTerm = capitalize(INDEX_TERMS[me.default_api]);
+  return html`
+    <footer class="foot ${state}">
+      <span>Connected to <b>${me.member}</b>${proxy}</span>
+      <span>${indexTerm} <b>${format.number(storeIndex(me.default_api))}</b></span>
+      <span class="freshness">${FRESHNESS_TEXTS[state](since)}</span>
+      <span class="keys-help">${shortcuts.areEnabled && HINTS.map(renderHint)}</span>
+    </footer>`;
+}
+
+function OtherMembers({ me, members }) {
+  const links = members
+    .filter(({ id, client_urls: urls }) => id !== me.member_id && urls?.length)
+    .map(
+      ({ name, client_urls: [url] }) =>
+        html` <a href="${withSlash(url)}ui/${location.hash}">${name}</a>`,
+    );
+  return links.length > 0 && html` Try another member:${links}`;
+}
+
+/** The banner for a failed `query` of the member, with links to the other `members`. */
+export function Outage({ query, me, members }) {
+  const [since] = useState(useNow());
+  if (!query.isRetrying) {
+    return html`<div class="gone-strip"><${Failure} feeds=${[query]} /></div>`;
+  }
   const name = me?.member ?? "This member";
-  return html`<p class="gone-strip" role="status">
-    <b>${name} has been unreachable for ${format.duration(Math.max(1, Math.round((now - since) / 1000)))}.</b>
-    ${others.length > 0 && " Try another member: "}
-    ${others.map(({ name: other, url }) => html`<a href=${`${url}/ui/${location.hash}`}>${other}</a> `)}
-  </p>`;
-}
-
-export function useOthers(me) {
-  const [others, setOthers] = useState([]);
-  useEffect(() => {
-    if (!me) return undefined;
-    const ask = async () => {
-      const { members } = await api("cluster");
-      const reachable = members.filter(
-        (member) => member.id !== me.member_id && member.client_urls?.length,
-      );
-      setOthers(
-        reachable.map(({ name, client_urls: [url] }) => ({
-          name,
-          url: url.replace(/\/$/, ""),
-        })),
-      );
-    };
-    const timer = setTimeout(() => ask().catch(() => {}), 2000);
-    return () => clearTimeout(timer);
-  }, [me]);
-  return others;
-}
-
-export function Footer({ me, status, live }) {
-  const hint = ([key, does]) =>
-    html`<span>${key.split(" ").map((name) => html`<kbd>${name}</kbd> `)}${does}</span>`;
-  const [title, field] =
-    me.default_api === "v3" ? ["Revision", "revision"] : ["Index", "index"];
-  return html`<footer class="foot">
-    <span>Connected to <b>${me.member}</b>${me.proxy_address && ` through a proxy at ${me.proxy_address}`}</span>
-    <span>${title} <b>${format.number(status?.[field] ?? me[field])}</b></span>
-    <span>${live}</span>
-    <span class="keys-help">${
-      shortcuts.areEnabled &&
-      [
-        ["/", "go to a key"],
-        ["j k", "move"],
-        ["w", "watch"],
-        ["?", "help"],
-      ].map(hint)
-    }</span>
-  </footer>`;
+  return html`
+    <p class="gone-strip" role="status">
+      <b>${name} has been unreachable for ${format.age(since)}.</b>
+      ${members && html`<${OtherMembers} me=${me} members=${members} />`}
+    </p>`;
 }

@@ -1,70 +1,132 @@
-import { credentials } from "../data/session.js";
+// The top bar: the screens, the search field, the cluster's health and the user.
+
+import { signOut } from "../data/member.js";
+import { credentials, promptSignIn } from "../data/session.js";
 import { format } from "../lib/format.js";
-import { html, useNow, useState } from "../lib/preact.js";
-import { Icon } from "../widgets/controls.js";
+import { html, useLayoutEffect, useNow, useState, useTimer } from "../lib/preact.js";
+import { Button, Icon } from "../widgets/controls.js";
+import { Find } from "./find.js";
 
-const CHANGES_MS = 10 * 60 * 1000;
+const EDIT_MINUTES = 10;
+const EDIT_MS = EDIT_MINUTES * 60_000;
+const THEME_STORAGE_KEY = "kvd-theme";
+const HEALTH_CLASSES = { critical: "health critical", warning: "health warning" };
 
-const scheme = matchMedia("(prefers-color-scheme: dark)");
-const theme = document.documentElement.dataset;
-if (localStorage.getItem("kvd-theme")) theme.theme = localStorage.getItem("kvd-theme");
-
-export function Theme() {
-  const [dark, setDark] = useState(
-    theme.theme ? theme.theme === "dark" : scheme.matches,
-  );
-  const turn = () => {
-    theme.theme = dark ? "light" : "dark";
-    localStorage.setItem("kvd-theme", theme.theme);
-    setDark(!dark);
+/**
+ * Return the switch that allows editing. It resets after a while, or for another user.
+ */
+export function useEditMode(me) {
+  const [endsAt, setEndsAt] = useState(null);
+  const disable = () => setEndsAt(null);
+  const timer = useTimer(disable, EDIT_MS);
+  const enable = () => {
+    setEndsAt(Date.now() + EDIT_MS);
+    timer.restart();
   };
-  return html`<button class="button plain wide" title="Toggle dark mode" aria-label="Dark mode" aria-pressed=${dark} onClick=${turn}>
-    <${Icon} name="theme" />
-  </button>`;
+  useLayoutEffect(disable, [me?.user]);
+  return { isEnabled: endsAt !== null, endsAt, enable, disable };
 }
 
-export function Health({ status }) {
-  if (!status?.members) return null;
-  const { members, healthy, leader, health } = status;
-  const look =
-    { critical: "health critical", warning: "health warning" }[health?.state] ??
-    "health";
-  return html`<a class=${look} href="#/cluster" title=${health?.title}>
-    <span class="dots" aria-hidden="true">${Array.from({ length: members }, (_, at) => html`<i class=${at < healthy ? "" : "gone"}></i>`)}</span>
-    <span>${leader ? `${healthy} of ${members} healthy` : `${healthy} of ${members}, no leader`}</span>
-  </a>`;
-}
-
-export function EditSwitch({ me, until, setUntil }) {
-  const seconds = Math.round((until - useNow()) / 1000);
-  if (me.ui !== "edit" || !me.may_write) {
-    return html`<span class="button plain wide" title="Editing is disabled"><${Icon} name="lock" />Read-only</span>`;
-  }
-  if (until) {
-    return html`<button class="button" onClick=${() => setUntil(0)} title="Switch back to read-only mode">
-      Writable for ${format.duration(seconds > 60 ? Math.ceil(seconds / 60) * 60 : Math.max(0, seconds))}
+function ThemeSwitch() {
+  const [theme, setTheme] = useState(() => localStorage.getItem(THEME_STORAGE_KEY));
+  useLayoutEffect(() => {
+    if (!theme) return;
+    document.documentElement.dataset.theme = theme;
+    localStorage.setItem(THEME_STORAGE_KEY, theme);
+  }, [theme]);
+  const isDark = theme
+    ? theme === "dark"
+    : matchMedia("(prefers-color-scheme: dark)").matches;
+  return html`
+    <button
+      class="button plain wide"
+      title="Toggle dark mode"
+      aria-label="Dark mode"
+      aria-pressed=${isDark}
+      onClick=${() => setTheme(isDark ? "light" : "dark")}
+    >
+      <${Icon} name="theme" />
     </button>`;
+}
+
+function Health({ members, healthy, leader, health }) {
+  const className = HEALTH_CLASSES[health.state] ?? "health";
+  const dots = Array.from(
+    { length: members },
+    (_, position) => html`<i class=${position < healthy ? "" : "gone"} />`,
+  );
+  return html`
+    <a class=${className} href="#/cluster" title=${health.title}>
+      <span class="dots" aria-hidden="true">${dots}</span>
+      <span>${healthy} of ${members}${leader ? " healthy" : ", no leader"}</span>
+    </a>`;
+}
+
+function EditCountdown({ endsAt, disable }) {
+  const seconds = Math.max(0, Math.round((endsAt - useNow()) / 1000));
+  const rounded = seconds > 60 ? Math.ceil(seconds / 60) * 60 : seconds;
+  return html`
+    <${Button} title="Switch back to read-only mode" onClick=${disable}>
+      Writable for ${format.duration(rounded)}
+    <//>`;
+}
+
+function EditSwitch({ me, editMode }) {
+  const label = html`<${Icon} name="lock" />Read-only`;
+  if (me.ui !== "edit" || !me.may_write) {
+    const title = "Editing is disabled";
+    return html`<span class="button plain wide" title=${title}>${label}</span>`;
   }
-  return html`<button class="button" popovertarget="allow" title="Enable editing">
-      <${Icon} name="lock" />Read-only
-    </button>
+  if (editMode.isEnabled) return html`<${EditCountdown} ...${editMode} />`;
+  return html`
+    <${Button} popovertarget="allow" title="Enable editing">${label}<//>
     <div popover id="allow" class="panel">
       <p>The web UI is read-only until you enable editing.</p>
-      <button class="button" onClick=${() => setUntil(Date.now() + CHANGES_MS)}>Enable editing for 10 minutes</button>
+      <${Button} onClick=${editMode.enable}>
+        Enable editing for ${EDIT_MINUTES} minutes
+      <//>
     </div>`;
 }
 
-export function UserMenu({ me, signOut, signIn }) {
+function UserMenu({ me }) {
   if (me.auth_method === "certificate" || me.auth_method === "host") {
     const label =
       me.auth_method === "host" ? me.user : `${me.user} (client certificate)`;
     return html`<span class="user dim" title=${label}>${label}</span>`;
   }
   if (me.user && credentials.get()) {
-    return html`<button class="button plain" popovertarget="who"><span class="user">${me.user}</span></button>
-      <div popover id="who" class="panel"><button class="button" onClick=${signOut}>Sign out</button></div>`;
+    return html`
+      <button class="button plain" popovertarget="who">
+        <span class="user">${me.user}</span>
+      </button>
+      <div popover id="who" class="panel">
+        <${Button} onClick=${signOut}>Sign out<//>
+      </div>`;
   }
-  return me.authentication
-    ? html`<button class="button" onClick=${() => signIn("")}>Sign in</button>`
-    : null;
+  if (!me.authentication) return null;
+  return html`<${Button} onClick=${() => promptSignIn()}>Sign in<//>`;
+}
+
+const Account = ({ me, editMode }) => html`
+  <div class="account">
+    <${EditSwitch} me=${me} editMode=${editMode} />
+    <${UserMenu} me=${me} />
+  </div>`;
+
+/** The top bar. `me` and `status` are missing while they are unknown. */
+export function Header({ screens, current, root, me, status, editMode }) {
+  const renderTab = (screen) => html`
+    <a href="#/${screen.name}" aria-current=${screen === current ? "page" : null}>
+      ${screen.title}
+    </a>`;
+  return html`
+    <header class=${editMode.isEnabled ? "bar changing" : "bar"}>
+      <a class="mark" href="#/keys">kvd</a>
+      <span class="title">${me?.title}</span>
+      <nav class="tabs" aria-label="Screens">${screens.map(renderTab)}</nav>
+      ${me && html`<${Find} root=${root} roots=${me.roots} />`}
+      ${status?.members > 0 && html`<${Health} ...${status} />`}
+      ${me && html`<${Account} me=${me} editMode=${editMode} />`}
+      <${ThemeSwitch} />
+    </header>`;
 }

@@ -1,28 +1,59 @@
-import { api } from "../data/http.js";
-import { credentials } from "../data/session.js";
-import { html, useState } from "../lib/preact.js";
+// The sign-in form, which takes the place of the screen.
 
-export function SignIn({ reason, done }) {
+import { signIn } from "../data/member.js";
+import { SIGN_IN_EVENT } from "../data/session.js";
+import { html, useEventListener, useLayoutEffect, useState } from "../lib/preact.js";
+
+/** Return `{isOpen, reason, close}` for the form, which `promptSignIn` opens. */
+export function useSignInPrompt(hash, me) {
+  const [reason, setReason] = useState(null);
+  const close = () => setReason(null);
+  useEventListener(window, SIGN_IN_EVENT, ({ detail }) =>
+    setReason((earlier) => earlier ?? detail),
+  );
+  // Navigating away dismisses the form, unless there is nothing else to show.
+  useLayoutEffect(() => {
+    if (me) close();
+  }, [hash]);
+  return { isOpen: reason !== null, reason, close };
+}
+
+/** The form for a user name and a password. `reason` says why it has appeared. */
+export function SignInForm({ reason, onSignedIn }) {
   const [problem, setProblem] = useState(reason);
   const submit = async (event) => {
     event.preventDefault();
     const { user, password } = event.target.elements;
-    credentials.set(user.value, password.value);
     try {
-      done(await api("me"));
+      await signIn({ user: user.value, password: password.value });
+      onSignedIn();
     } catch (error) {
-      credentials.clear();
       setProblem(error.message);
     }
   };
-  return html`<main class="screen" id="sign-in" aria-label="Sign in">
-    <form onSubmit=${submit}>
-      <h1>Sign in</h1>
-      <p class="dim">This cluster requires authentication. Your password is kept only until you close this tab.</p>
-      <label>User name<input class="input" name="user" autocomplete="username" required autofocus /></label>
-      <label>Password<input class="input" name="password" type="password" autocomplete="current-password" /></label>
-      <p class="problem" role="alert">${problem}</p>
-      <button class="button">Sign in</button>
-    </form>
-  </main>`;
+  return html`
+    <main class="screen" id="sign-in" aria-label="Sign in">
+      <form onSubmit=${submit}>
+        <h1>Sign in</h1>
+        <p class="dim">
+          This cluster requires authentication.
+          Your password is kept only until you close this tab.
+        </p>
+        <label>
+          User name
+          <input class="input" name="user" autocomplete="username" required autofocus />
+        </label>
+        <label>
+          Password
+          <input
+            class="input"
+            name="password"
+            type="password"
+            autocomplete="current-password"
+          />
+        </label>
+        <p class="problem" role="alert">${problem}</p>
+        <button class="button">Sign in</button>
+      </form>
+    </main>`;
 }

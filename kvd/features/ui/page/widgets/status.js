@@ -1,24 +1,84 @@
-import { stores } from "../data/keys.js";
-import { format } from "../lib/format.js";
-import { html } from "../lib/preact.js";
+// What stands in for data that is loading, old, denied or could not be loaded.
 
-// List the paths that the user may read. `to` turns a path into a link.
-export function ReadablePaths({ user, root, to }) {
-  const parts = stores[root]
-    .readable()
-    .map(({ path, label }) => html` <a class="mono" href=${to(path)}>${label}</a>`);
-  return html`<p>${user || "The guest user"} ${parts.length ? ["can only read", parts] : "cannot read any keys here"}.</p>`;
+import { secondsLeft, stores } from "../data/keys.js";
+import { leaseTimesSource } from "../data/leases.js";
+import { useQuery } from "../data/query.js";
+import { session } from "../data/session.js";
+import { format } from "../lib/format.js";
+import { html, useNow } from "../lib/preact.js";
+import { Button } from "./controls.js";
+
+/** Gray bars in the place of content that is loading. */
+export const Waiting = () => html`
+  <div class="waiting" role="img" aria-label="Loading"><i /><i /><i /></div>`;
+
+/** A short text in the place of a detail that is loading, or has an `error`. */
+export const Pending = ({ error }) =>
+  error
+    ? html`<span class="problem" title=${error.message}>failed</span>`
+    : html`<span class="pending" title="Loading">…</span>`;
+
+/** The text of the row that stands for the rest of a list. */
+export function PendingRows({ query }) {
+  if (!query.error) return html`<span class="dim">Loading…</span>`;
+  const { message } = query.error;
+  const text = query.isRetrying ? "Failed to load. Retrying…" : message;
+  return html`<span class="problem" title=${message}>${text}</span>`;
 }
 
-export const Waiting = () =>
-  html`<div class="waiting" aria-hidden="true"><i /><i /><i /></div>`;
+const RefreshButton = ({ query, children }) => html`
+  <${Button} disabled=${query.isRefreshing} onClick=${query.refresh}>
+    ${query.isRefreshing ? "Loading…" : children}
+  <//>`;
 
-const remaining = ({ ttl, at }, now) => ttl - (now - at) / 1000;
-export const lifetime = (entry, now) =>
-  entry.ttl == null
-    ? ""
-    : format.duration(Math.max(0, Math.round(remaining(entry, now))));
+/**
+ * The first error among `feeds`, which are queries or watches, and what happens next.
+ */
+export function Failure({ feeds }) {
+  const failed = feeds.find((feed) => feed.error);
+  if (!failed) return null;
+  const nextStep = failed.isRetrying
+    ? html`<span>Retrying…</span>`
+    : html`<${RefreshButton} query=${failed}>Try again<//>`;
+  return html`
+    <p class="notice" role="alert">
+      <span>${failed.error.message}</span> ${nextStep}
+    </p>`;
+}
 
-// No watch reports a renewal, so a countdown is trusted only for a quarter of its time.
-export const isOutdated = ({ ttl, at }, now) =>
-  ttl != null && (now - at) / 1000 > Math.max(1, ttl / 4);
+/** The age of a query that is too large to reload by itself, and a Refresh button. */
+export function ManualRefresh({ query, subject }) {
+  useNow();
+  if (!query.isManual || query.isPartial) return null;
+  const age = format.age(query.loadedAt);
+  return html`
+    <p class="notice">
+      <span>${subject} is too large for live updates. Loaded ${age} ago.</span>
+      <${RefreshButton} query=${query}>Refresh<//>
+    </p>`;
+}
+
+/** The paths that the user may read. `linkTo` returns the link for a path. */
+export function ReadablePaths({ root, linkTo }) {
+  const user = session.me.user || "The guest user";
+  const links = stores[root]
+    .readablePaths()
+    .map(({ path, label }) => html` <a class="mono" href=${linkTo(path)}>${label}</a>`);
+  if (!links.length) return html`<p>${user} cannot read any keys here.</p>`;
+  return html`<p>${user} can only read${links}.</p>`;
+}
+
+function Countdown({ countdown }) {
+  useNow();
+  const seconds = Math.round(secondsLeft(countdown));
+  // Only the next read can show whether the TTL has expired or was renewed.
+  if (seconds <= 0 && countdown.ttl > 0) return html`<${Pending} />`;
+  return format.duration(Math.max(0, seconds));
+}
+
+/** The time left of a v3 `lease` or a v2 `countdown`. It is empty without either. */
+export function Ttl({ lease, countdown }) {
+  const { data = countdown, error } = useQuery(lease && leaseTimesSource(lease));
+  if (data && !error) return html`<${Countdown} countdown=${data} />`;
+  return lease && html`<${Pending} error=${error} />`;
+}

@@ -1,5 +1,3 @@
-// The table of members, and the sidebar with warnings, cluster events and facts.
-
 import { format } from "../../lib/format.js";
 import { html } from "../../lib/preact.js";
 import { Facts, Table } from "../../widgets/table.js";

@@ -70,7 +70,9 @@ const formatValue = (metric, value) => metric.withUnit(value).join(" ");
 // The newest samples may still be missing.
 const latestValue = (values) => values.slice(-3).findLast(isKnown);
 
-/** Return each sample's `{x, y}` as fractions of the chart, or null if it is unknown. */
+/**
+ * Return each sample's `{x, y}` as fractions of the chart, or null if it is unknown.
+ */
 function plotPoints({ name, scaleMin, heightOf }, series, scale) {
   const top = heightOf(Math.max(scaleMin, maximum(series[name])));
   return series[name].map((value, sample) => {

@@ -33,7 +33,7 @@ function readTime(text, now) {
 }
 
 /** Parse URL parameters into `{from, to}`, or into `{last}`, a name in `RANGES`. */
-export function readRange({ last, from = "", to = "" }) {
+export function parseRange({ last, from = "", to = "" }) {
   const now = memberTime();
   const start = readTime(from, now);
   if (start) {

@@ -1,92 +1,104 @@
-import { format } from "../../lib/format.js";
+// The filter of the Events screen, in the URL and as form controls.
+
+import { capitalize } from "../../lib/format.js";
 import { link, navigate, topOf } from "../../lib/paths.js";
-import {
-  html,
-  useEffect,
-  useLayoutEffect,
-  useRef,
-  useState,
-} from "../../lib/preact.js";
-import { Icon } from "../../widgets/controls.js";
+import { html, useLayoutEffect, useState, useTimer } from "../../lib/preact.js";
+import { ChoiceLink, Icon } from "../../widgets/controls.js";
 
-// The kinds of change, by effect rather than action name. In v3, an expiry is a deletion.
-const kindsOf = (root) => [
-  "set",
-  "created",
-  "deleted",
-  ...(root === "v2" ? ["expired"] : []),
-];
+const TYPING_MS = 400;
 
-// "#/events?root=v3&below=a/&kinds=set,created&at=47997"; `at` is an index to show. Without
-// `root`, a `below` path is in v2, and the whole store is the user's `home` API.
-export const readParams = (
-  home,
-  { below, root = below == null ? home : "v2", kinds = "", at },
-) => ({
-  root,
-  below: below ?? topOf(root),
-  kinds: kinds.split(",").filter((kind) => kindsOf(root).includes(kind)),
-  at: Number(at) || null,
-});
+// The kinds of change, by effect rather than action. In v3, an expiry is a deletion.
+const KINDS = {
+  v2: ["set", "created", "deleted", "expired"],
+  v3: ["set", "created", "deleted"],
+};
 
-export const address = ({ root, below, kinds, at }) =>
+/**
+ * Parse a route such as "#/events?root=v3&below=a/&kinds=set,created&at=47997".
+ *
+ * No `kinds` means all, and `at` is an index to show. Without a `root`, `below` is in
+ * v2.
+ */
+export function readFilter(route) {
+  const { below, kinds = "", at } = route.params;
+  const impliedRoot = below === undefined ? route.root : "v2";
+  const root = Object.hasOwn(KINDS, route.params.root)
+    ? route.params.root
+    : impliedRoot;
+  return {
+    root,
+    below: below ?? topOf(root),
+    kinds: kinds.split(",").filter((kind) => KINDS[root].includes(kind)),
+    at: Number(at) || null,
+  };
+}
+
+/** Return the shortest link that `readFilter` parses into this filter. */
+export const filterLink = ({ root, below = topOf(root), kinds = [], at }) =>
   link.events({
     root: root === "v2" && below !== "/" ? null : root,
     below: below === topOf(root) ? null : below,
-    kinds: kinds.join() || null,
+    kinds: kinds.join(),
     at,
   });
 
-const capital = (word) => word[0].toUpperCase() + word.slice(1);
+const applyFilter = (filter) =>
+  navigate(filterLink({ ...filter, at: null }), { replace: true });
 
-export function EventFilters({ params, roots, held, waiting, turn, earlier }) {
-  const [text, setText] = useState(params.below);
-  const timer = useRef(null);
-  useEffect(() => setText(params.below), [params.below]);
-  // The timer outlives a render, so it needs the latest filters, and must not outlive the view.
-  const latest = useRef(null);
-  latest.current = params;
-  useLayoutEffect(() => () => clearTimeout(timer.current), [params.root]);
-  const show = (more) =>
-    navigate(address({ ...latest.current, at: null, ...more }), { replace: true });
-  const type = ({ target: { value } }) => {
-    setText(value);
-    clearTimeout(timer.current);
-    const below = params.root === "v2" && !value.startsWith("/") ? `/${value}` : value;
-    timer.current = setTimeout(() => show({ below }), 400);
+function PathFilter({ filter }) {
+  const [text, setText] = useState(filter.below);
+  useLayoutEffect(() => setText(filter.below), [filter.below]);
+  const below = filter.root === "v2" && !text.startsWith("/") ? `/${text}` : text;
+  const typingTimer = useTimer(() => applyFilter({ ...filter, below }), TYPING_MS);
+  const onInput = (event) => {
+    setText(event.target.value);
+    typingTimer.restart();
   };
-  const all = kindsOf(params.root);
-  const shown = params.kinds.length ? params.kinds : all;
-  const pick = (kind) => {
-    const kinds = all.filter((name) => shown.includes(name) !== (name === kind));
-    show({ kinds: kinds.length === all.length ? [] : kinds });
-  };
-  return html`<div class="sieve">
+  return html`
     <label class="field">
       <${Icon} name="sieve" />
-      <input value=${text} aria-label="Key or prefix" autocomplete="off" spellcheck=${false} onInput=${type} />
-    </label>
-    ${
-      roots.length > 1 &&
-      html`<nav class="choice" aria-label="API version">
-      ${roots.map((root) => {
-        const here = root === params.root;
-        return html`<a href=${address({ root, below: topOf(root), kinds: params.kinds })} aria-current=${here ? "true" : null}>${root}</a>`;
-      })}
-    </nav>`
-    }
+      <input
+        value=${text}
+        aria-label="Key or prefix"
+        autocomplete="off"
+        spellcheck=${false}
+        onInput=${onInput}
+      />
+    </label>`;
+}
+
+function RootFilter({ filter, roots }) {
+  const links = roots.map((root) => {
+    const href = filterLink({ root, kinds: filter.kinds });
+    return html`
+      <${ChoiceLink} href=${href} isCurrent=${root === filter.root}>${root}<//>`;
+  });
+  return html`<nav class="choice" aria-label="API version">${links}</nav>`;
+}
+
+function KindFilter({ filter }) {
+  const allKinds = KINDS[filter.root];
+  const isShown = (kind) => !filter.kinds.length || filter.kinds.includes(kind);
+  const toggle = (toggled) => {
+    const kinds = allKinds.filter((kind) =>
+      kind === toggled ? !isShown(kind) : isShown(kind),
+    );
+    applyFilter({ ...filter, kinds: kinds.length === allKinds.length ? [] : kinds });
+  };
+  const renderKind = (kind) => html`
+    <label>
+      <input type="checkbox" checked=${isShown(kind)} onChange=${() => toggle(kind)} />
+      ${capitalize(kind)}
+    </label>`;
+  return html`
     <fieldset class="kinds">
       <legend class="hidden-label">Event types</legend>
-      ${all.map(
-        (kind) => html`<label>
-          <input type="checkbox" checked=${shown.includes(kind)} onChange=${() => pick(kind)} />${capital(kind)}
-        </label>`,
-      )}
-    </fieldset>
-    <button class="button" disabled=${!earlier} onClick=${earlier}>Load earlier</button>
-    <button class="button" onClick=${turn}>
-      <${Icon} name=${held ? "twist" : "pause"} />
-      ${held ? `Resume${waiting ? `, ${format.number(waiting)} new` : ""}` : "Pause"}
-    </button>
-  </div>`;
+      ${allKinds.map(renderKind)}
+    </fieldset>`;
 }
+
+/** The controls that change the `filter`. `roots` are the user's key spaces. */
+export const EventFilters = ({ filter, roots }) => html`
+  <${PathFilter} key=${filter.root} filter=${filter} />
+  ${roots.length > 1 && html`<${RootFilter} filter=${filter} roots=${roots} />`}
+  <${KindFilter} filter=${filter} />`;

@@ -1,165 +1,229 @@
 // The Events screen: recent key changes, followed by live ones.
 
-import { follow, REPLAYED } from "../../data/watch.js";
-import { memberTime } from "../../lib/format.js";
+import { storeIndex } from "../../data/session.js";
+import { REPLAYED, useWatch } from "../../data/watch.js";
+import { format, memberTime } from "../../lib/format.js";
 import { navigate } from "../../lib/paths.js";
-import { html, useEffect, useMemo, useRef, useState } from "../../lib/preact.js";
-import { registerScreen } from "../../lib/screens.js";
+import {
+  html,
+  useLayoutEffect,
+  useMemo,
+  useRef,
+  useState,
+  useTimer,
+} from "../../lib/preact.js";
+import { Button, Icon } from "../../widgets/controls.js";
 import { useShortcuts } from "../../widgets/keyboard.js";
-import { ReadablePaths } from "../../widgets/status.js";
-import { address, EventFilters, readParams } from "./filters.js";
-import { ChangeList, ROW } from "./list.js";
-import { Aside, Rate, RateChart } from "./summary.js";
+import { Failure, ReadablePaths } from "../../widgets/status.js";
+import { EventFilters, filterLink, readFilter } from "./filters.js";
+import { ChangeList, scrollToRow } from "./list.js";
+import { EventRate, EventsSidebar, RateChart } from "./summary.js";
 
 const ROWS_MAX = 5000;
 const RENDER_MS = 100;
-const AROUND = 20; // changes shown on each side of a linked one
+const POINTER_REST_MS = 1500;
+const LINK_CONTEXT = 20; // The indexes that are shown on each side of a linked one.
+const EARLIER_FACTOR = 5;
 
-// Watch the changes at and below a path, from `back` indexes before `present`. If `at` is an index,
-// show only those around it. Returns {rows, total, problem}, newest first, where `total` also counts
-// dropped rows. `count` is called with the number of live changes.
-function useChanges({ root, below, kinds, at }, present, back, count) {
-  const [log, setLog] = useState({ rows: [], total: 0 });
-  useEffect(() => {
-    let [rows, fresh, total, timer] = [[], [], 0, null];
-    const render = () => {
-      timer = null;
-      total += fresh.length;
-      rows = fresh
-        .reverse()
-        .concat(rows)
-        .sort((a, b) => b.index - a.index)
-        .slice(0, ROWS_MAX);
-      fresh = [];
-      setLog({ rows, total });
+/** The changes that pass a filter, and notes on gaps between them. */
+class EventLog {
+  /** The `rows`, newest first, and their `total`, which includes dropped ones. */
+  snapshot = { rows: [], total: 0 };
+  rate = new EventRate();
+  /** Whether all changes around a linked one have arrived. */
+  isFinished = false;
+  #unpublished = [];
+  #filter;
+  #openedIndex;
+
+  constructor(filter, openedIndex) {
+    this.#filter = filter;
+    this.#openedIndex = openedIndex;
+  }
+
+  addChange(change) {
+    const { kinds, at } = this.#filter;
+    const isNew = change.index > this.#openedIndex;
+    if (isNew) this.rate.countEvent();
+    if (at && change.index > at + LINK_CONTEXT) {
+      this.isFinished = true;
+    } else if (!kinds.length || kinds.includes(change.kind)) {
+      this.#unpublished.push({ ...change, time: isNew ? memberTime() : null });
+    }
+  }
+
+  addGap(index) {
+    const note =
+      index > this.#openedIndex
+        ? "Changes may have been missed here"
+        : "The member has discarded earlier changes";
+    this.#unpublished.push({ index, note });
+  }
+
+  /** Replace the snapshot with one that has all rows so far, and return it. */
+  publish() {
+    const added = this.#unpublished.splice(0).reverse();
+    const rows = [...added, ...this.snapshot.rows].sort((a, b) => b.index - a.index);
+    this.snapshot = {
+      rows: rows.slice(0, ROWS_MAX),
+      total: this.snapshot.total + added.length,
     };
-    const add = (row) => {
-      fresh.push(row);
-      timer ??= setTimeout(render, RENDER_MS);
-    };
-    const changes = (list) => {
-      const live = list.filter(({ index }) => index > present);
-      for (const change of live) change.time = memberTime();
-      count(live.length);
-      for (const change of list) {
-        if (at && change.index > at + AROUND) return stop();
-        if (!kinds.length || kinds.includes(change.kind)) add(change);
-      }
-      return undefined;
-    };
-    const missed = (index) =>
-      add({
-        index,
-        note:
-          index > present
-            ? "Changes may have been missed here"
-            : "The member has discarded earlier changes",
-      });
-    const broken = (problem) => setLog({ rows, total, problem });
-    render();
-    const stop = follow(
-      root,
-      below,
-      { recursive: true, after: at ? at - AROUND : present - back },
-      { changes, missed, broken },
-    );
-    return () => {
-      stop();
-      clearTimeout(timer);
-    };
-  }, [root, below, kinds.join(), at, back]);
-  return log;
+    return this.snapshot;
+  }
 }
 
-// Whether the pointer moved recently, in which case rows should not shift under it.
-function usePointerMoved() {
-  const [pointed, setPointed] = useState(false);
-  const timer = useRef(null);
-  const point = () => {
-    clearTimeout(timer.current);
-    timer.current = setTimeout(() => setPointed(false), 1500);
-    setPointed(true);
-  };
-  return [pointed, point];
-}
-
-function Problem({ problem: { code, message }, root, user }) {
-  const to = (below) => address({ root, below, kinds: [] });
-  return html`<div class="apart" role="alert">${code === "forbidden" ? html`<${ReadablePaths} user=${user} root=${root} to=${to} />` : message}</div>`;
-}
-
-function Events({ route, me, status }) {
-  const params = readParams(route.root, route.params);
-  const { root, below, kinds, at } = params;
-  const question = [root, below, kinds.join(), at];
-  const [paused, setPaused] = useState(false);
-  const [away, setAway] = useState(false);
-  const [open, setOpen] = useState(null);
-  const [back, setBack] = useState(REPLAYED);
-  const [pointed, point] = usePointerMoved();
-  const scroller = () => document.querySelector(".log");
-  const rate = useMemo(() => new Rate(), [...question, back]);
-  const present = (status ?? me)[root === "v3" ? "revision" : "index"];
-  const latest = useChanges(params, present, back, (count) => rate.add(count));
-  const held = Boolean(paused || away || open || at);
-  // While held, keep showing the same rows. A new list replaces them regardless.
-  const shown = useRef(latest);
-  if (!(held || pointed) || at || !latest.total || !shown.current.total)
-    shown.current = latest;
-  const { rows, total } = shown.current;
-
-  useEffect(() => setOpen(null), [...question, back]);
-  // Open the event from the URL.
-  const linked = at ? rows.findIndex(({ index, note }) => index === at && !note) : -1;
-  useEffect(() => {
-    if (linked < 0) return;
-    setOpen(rows[linked]);
-    scroller().scrollTop = (linked - 4) * ROW;
-  }, [at, linked < 0]);
-
-  const turn = (row) => {
-    const next = row === open ? null : row;
-    setOpen(next);
-    // Update the URL, so that it links to this event.
-    history.replaceState(null, "", address({ ...params, at: next?.index }));
-  };
-  const toggle = () => {
-    setPaused(!held);
-    if (!held) return;
-    setOpen(null);
-    scroller().scrollTop = 0;
-    navigate(address({ ...params, at: null }), { replace: true });
-  };
-  useShortcuts({ p: toggle });
-
-  const hasEarlier = !at && back < present && total < ROWS_MAX && !rows.at(-1)?.note;
-  const earlier = hasEarlier && (() => (setPaused(false), setBack(back * 5)));
-  const list = {
+/** Fill an EventLog from a watch that starts `replayed` indexes ago: `{log, watch}`. */
+function useEventLog(filter, replayed) {
+  const { root, below, at } = filter;
+  const log = useMemo(
+    () => new EventLog(filter, storeIndex(root)),
+    [filterLink(filter), replayed],
+  );
+  const [, rerender] = useState();
+  const renderTimer = useTimer(() => rerender(log.publish()), RENDER_MS);
+  const target = !log.isFinished && {
     root,
-    rows,
-    open,
-    turn,
-    onPointerMove: point,
-    onScroll: ({ target }) => setAway(target.scrollTop > ROW),
+    path: below,
+    recursive: true,
+    withPrevious: true,
+    after: at ? at - LINK_CONTEXT : storeIndex(root) - replayed,
+    onChanges(changes) {
+      for (const change of changes) log.addChange(change);
+      renderTimer.start();
+    },
+    onMissed(index) {
+      log.addGap(index);
+      renderTimer.start();
+    },
   };
-  return html`<main class="screen" id="events" aria-label="Events">
-    <div class="stream">
-      <h1 class="hidden-label">Events</h1>
-      <${EventFilters} params=${params} roots=${me.roots} held=${held} waiting=${latest.total - total} turn=${toggle} earlier=${earlier} />
-      <${RateChart} rate=${rate} />
-      <${ChangeList} ...${list} />
-      ${
-        latest.problem
-          ? html`<${Problem} problem=${latest.problem} root=${root} user=${me.user} />`
-          : !rows.length &&
-            html`<p class="apart dim">No recent changes here. New changes appear as they happen.</p>`
-      }
-    </div>
-    <${Aside} params=${params} rows=${rows} index=${rows[0]?.index ?? present} />
-  </main>`;
+  return { log, watch: useWatch(target, log) };
 }
 
-registerScreen({
+/** Return the snapshot to show. While frozen, only a new or an empty list changes. */
+function useFrozenSnapshot(log, isFrozen) {
+  const shown = useMemo(() => ({ snapshot: log.snapshot }), [log]);
+  if (!isFrozen || !shown.snapshot.total) shown.snapshot = log.snapshot;
+  return shown.snapshot;
+}
+
+/** Return whether the pointer has just moved, and the listener that detects that. */
+function usePointerActivity() {
+  const [isMoving, setMoving] = useState(false);
+  const restTimer = useTimer(() => setMoving(false), POINTER_REST_MS);
+  const onPointerMove = () => {
+    setMoving(true);
+    restTimer.restart();
+  };
+  return [isMoving, onPointerMove];
+}
+
+/**
+ * Hold the rows still while the user reads them. `list` has the props of ChangeList.
+ */
+function usePausableList(log, filter) {
+  const scrollerRef = useRef(null);
+  const [isPausedByUser, setPausedByUser] = useState(false);
+  const [isScrolled, setScrolled] = useState(false);
+  const [expanded, setExpanded] = useState(null);
+  const [isPointerMoving, onPointerMove] = usePointerActivity();
+  const isPaused = Boolean(isPausedByUser || isScrolled || expanded || filter.at);
+  const { rows, total } = useFrozenSnapshot(
+    log,
+    (isPaused || isPointerMoving) && !filter.at,
+  );
+
+  const linked = rows.find(({ index, note }) => index === filter.at && !note);
+  useLayoutEffect(() => {
+    setExpanded(linked ?? null);
+    if (linked) scrollToRow(scrollerRef.current, rows.indexOf(linked));
+  }, [log, Boolean(linked)]);
+
+  const onToggle = (row) => {
+    const next = row === expanded ? null : row;
+    setExpanded(next);
+    // The URL links to this event, without a navigation that would restart the watch.
+    history.replaceState(null, "", filterLink({ ...filter, at: next?.index }));
+  };
+  const pause = () => setPausedByUser(true);
+  const resume = () => {
+    setPausedByUser(false);
+    setExpanded(null);
+    scrollToRow(scrollerRef.current, 0);
+    navigate(filterLink({ ...filter, at: null }), { replace: true });
+  };
+  const list = {
+    scrollerRef,
+    rows,
+    expanded,
+    onToggle,
+    onPointerMove,
+    onScrolled: setScrolled,
+  };
+  return { list, isPaused, unseen: log.snapshot.total - total, pause, resume };
+}
+
+function PauseButton({ isPaused, unseen, pause, resume }) {
+  const toggle = isPaused ? resume : pause;
+  useShortcuts({ p: toggle });
+  const resumeText = unseen ? `Resume, ${format.number(unseen)} new` : "Resume";
+  return html`
+    <${Button} onClick=${toggle}>
+      <${Icon} name=${isPaused ? "twist" : "pause"} />${isPaused ? resumeText : "Pause"}
+    <//>`;
+}
+
+function WatchStatus({ root, log, watch }) {
+  if (watch.error?.code === "forbidden") {
+    const linkTo = (below) => filterLink({ root, below });
+    return html`
+      <div class="apart" role="alert">
+        <${ReadablePaths} root=${root} linkTo=${linkTo} />
+      </div>`;
+  }
+  if (watch.error) return html`<${Failure} feeds=${[watch]} />`;
+  if (watch.state === "connecting" && !log.isFinished) {
+    return html`<p class="catching-up dim">Loading changes…</p>`;
+  }
+  if (log.snapshot.total) return null;
+  return html`
+    <p class="apart dim">
+      No recent changes here. New changes appear as they happen.
+    </p>`;
+}
+
+function Events({ route, me }) {
+  const filter = readFilter(route);
+  const [replayed, setReplayed] = useState(REPLAYED);
+  const { log, watch } = useEventLog(filter, replayed);
+  const { list, ...pausing } = usePausableList(log, filter);
+  const hasEarlier =
+    !filter.at &&
+    replayed < storeIndex(filter.root) &&
+    list.rows.length < ROWS_MAX &&
+    !list.rows.at(-1)?.note;
+  const loadEarlier = () => {
+    pausing.resume();
+    setReplayed(replayed * EARLIER_FACTOR);
+  };
+  return html`
+    <main class="screen" id="events" aria-label="Events">
+      <div class="stream">
+        <h1 class="hidden-label">Events</h1>
+        <div class="sieve">
+          <${EventFilters} filter=${filter} roots=${me.roots} />
+          <${Button} disabled=${!hasEarlier} onClick=${loadEarlier}>Load earlier<//>
+          <${PauseButton} ...${pausing} />
+        </div>
+        <${RateChart} rate=${log.rate} />
+        <${ChangeList} root=${filter.root} ...${list} />
+        <${WatchStatus} root=${filter.root} log=${log} watch=${watch} />
+      </div>
+      <${EventsSidebar} filter=${filter} rows=${list.rows} />
+    </main>`;
+}
+
+/** The Screen for "#/events". */
+export const eventsScreen = {
   name: "events",
   title: "Events",
   hotkey: "e",
@@ -169,4 +233,4 @@ registerScreen({
     ["→ ←", "expand or collapse"],
     ["p", "pause or resume"],
   ],
-});
+};

@@ -1,191 +1,227 @@
-import { format } from "../../lib/format.js";
-import { compareLines, linesOf } from "../../lib/lines.js";
-import { link } from "../../lib/paths.js";
-import { html, useLayoutEffect, useRef, useState } from "../../lib/preact.js";
-import { useShortcuts } from "../../widgets/keyboard.js";
+// The list of events. A row is a Change, or has a `note` about a gap.
+
+import { isOmitted } from "../../lib/bytes.js";
+import { capitalize, clamp, format } from "../../lib/format.js";
+import { diffValues } from "../../lib/lines.js";
+import { INDEX_TERMS, link } from "../../lib/paths.js";
+import { html, useLayoutEffect, useMemo, useRef, useState } from "../../lib/preact.js";
+import { keyHandler, useShortcuts } from "../../widgets/keyboard.js";
 import { Diff } from "../../widgets/value.js";
-import { useVirtualList } from "../../widgets/virtual-list.js";
+import { rowPadding, useVirtualList } from "../../widgets/virtual-list.js";
 
-const keyOf = (row) => `${row.index} ${row.note ?? row.path}`;
+const ROW_PX = 25; // --row in the style sheet
+const CURRENT_ROW_ID = "current-change";
+const ROWS_ABOVE_TARGET = 4;
+const INITIAL_DETAIL_SLOTS = 4;
+const SUMMARY_CHARACTERS = 200;
+const COMPARED_BYTES_MAX = 20_000;
+const COMMON_PREFIX_MAX = 24;
+const COMMON_PREFIX_KEPT = 8;
 
-export const ROW = 25; // pixels, --row in the style sheet
-
-const exact = (ms) =>
-  format
-    .when(ms)
-    .replace(/:..:..$/, (end) => `${end}.${String(ms % 1000).padStart(3, "0")}`);
-
-const LETTERS = 200;
-const short = (text) => (text.length > LETTERS ? `${text.slice(0, LETTERS)}…` : text);
-
-const wordsOf = (line) => line.map(([, word]) => word).join("");
-
-// Summarize a change in one line: the first differing lines, without a long common prefix.
-function difference({ old, new: now }) {
-  if (old == null || now == null || old === now || old.length + now.length > 20_000)
-    return [null, short(now ?? old ?? "")];
-  const lines = compareLines(...[old, now].map((text) => linesOf(text).map(wordsOf)));
-  const [before, after] = ["-", "+"].map(
-    (kind) => lines.find(([of]) => of === kind)?.[1].replace(/^ +|,$/g, "") ?? "",
-  );
-  let same = 0;
-  while (same < before.length && before[same] === after[same]) same += 1;
-  const cut = same > 24 ? same - 8 : 0;
-  return [before, after].map((text) => short(cut ? `…${text.slice(cut)}` : text));
+/** Scroll the list so that the row at a position is near its top. */
+export function scrollToRow(scroller, position) {
+  scroller.scrollTop = (position - ROWS_ABOVE_TARGET) * ROW_PX;
 }
 
-const differences = new WeakMap();
+function formatReceived(ms) {
+  const fraction = String(ms % 1000).padStart(3, "0");
+  return format.when(ms).replace(/:..:..$/, `$&.${fraction}`);
+}
 
-function Value({ row }) {
-  const { old, new: now, old_size: before, new_size: size, dir } = row;
+const truncate = (text) =>
+  text.length > SUMMARY_CHARACTERS ? `${text.slice(0, SUMMARY_CHARACTERS)}…` : text;
+
+/** Return the first removed and the first added line, without a long common prefix. */
+function firstDifference(before, after) {
+  const diff = diffValues(before, after);
+  const [removed, added] = ["-", "+"].map((wanted) => {
+    const [, line = ""] = diff.find(([sign]) => sign === wanted) ?? [];
+    return line.replace(/^ +|,$/g, "");
+  });
+  let common = 0;
+  while (common < removed.length && removed[common] === added[common]) common += 1;
+  if (common <= COMMON_PREFIX_MAX) return [removed, added];
+  return [removed, added].map((line) => `…${line.slice(common - COMMON_PREFIX_KEPT)}`);
+}
+
+function renderSummary({ dir, before, after }) {
   if (dir) return html`<span class="dim">directory</span>`;
-  if (now == null && size != null)
-    return html`<span class="dim">${format.bytes(size)}</span>`;
-  if (now == null && old == null)
-    return html`<span class="dim">${before == null ? "" : format.bytes(before)}</span>`;
-  if (!differences.has(row)) differences.set(row, difference(row));
-  const [was, is] = differences.get(row);
-  return html`${was != null && html`<span class="old">${was}</span><span class="arrow">→</span>`}${is}`;
+  const { text, size } = after ?? before ?? {};
+  if (text === undefined) return html`<span class="dim">${format.bytes(size)}</span>`;
+  const hasChanged = before?.text !== undefined && before.text !== text;
+  if (!hasChanged || before.size + size > COMPARED_BYTES_MAX) return truncate(text);
+  const [removed, added] = firstDifference(before.text, text).map(truncate);
+  return html`<span class="old">${removed}</span><span class="arrow">→</span>${added}`;
 }
 
-const cell = (look, content, title) =>
-  html`<span role="gridcell" class=${look} title=${title}>${content}</span>`;
+const Cell = ({ children, ...attributes }) =>
+  html`<span role="gridcell" ...${attributes}>${children}</span>`;
 
-const cells = {
-  one: (row) => [
-    cell("dim", row.time ? exact(row.time) : "earlier", format.moment(row.time)),
-    cell("dim", format.number(row.index)),
-    cell("act", row.action),
-    cell(["deleted", "expired"].includes(row.kind) && "end", row.path, row.path),
-    cell(null, html`<${Value} row=${row} />`),
-    cell("dim num", format.duration(row.ttl)),
-  ],
-  note: ({ note }) => cell("note", note),
-};
+function renderCells(row) {
+  const { note, time, index, action, kind, path, ttl } = row;
+  if (note) return html`<${Cell} class="note">${note}<//>`;
+  const isRemoval = kind === "deleted" || kind === "expired";
+  return html`
+    <${Cell} class="dim" title=${format.moment(time)}>
+      ${time ? formatReceived(time) : "earlier"}
+    <//>
+    <${Cell} class="dim">${format.number(index)}<//>
+    <${Cell} class="act">${action}<//>
+    <${Cell} class=${isRemoval && "end"} title=${path}>${path}<//>
+    <${Cell}>${renderSummary(row)}<//>
+    <${Cell} class="dim num">${format.duration(ttl)}<//>`;
+}
 
-// Whether the change has a value for which only the size is kept.
-const hasOmittedValue = ({ old, new: now, old_size: before, new_size: size }) =>
-  (old == null && before != null) || (now == null && size != null);
-
-function Details({ row, slots, measure }) {
-  const place = useRef(null);
-  useLayoutEffect(() => {
-    const sizes = new ResizeObserver(() =>
-      measure(Math.ceil(place.current.offsetHeight / ROW)),
-    );
-    sizes.observe(place.current);
-    return () => sizes.disconnect();
-  }, []);
-  const { root, path, dir, old, new: now, old_size: before, new_size: size } = row;
-  const sizes = [
-    before != null && `${format.bytes(before)} before`,
-    size != null && `${format.bytes(size)} after`,
-  ];
-  return html`<div role="row" style=${{ height: `${slots * ROW}px` }}>
-    <div class="more" role="gridcell" ref=${place}>
-      ${
-        hasOmittedValue(row)
-          ? html`<p class="dim">Not shown: ${sizes.filter(Boolean).join(", ")}.</p>`
-          : !dir && html`<${Diff} before=${old} after=${now} />`
-      }
-      <p class="on"><a href=${link.keys(root, path)}>Go to this key</a></p>
+function Row({ row, position, isCurrent, isExpanded, onClick, children }) {
+  const cells = useMemo(() => renderCells(row), [row]);
+  return html`
+    <div
+      id=${isCurrent ? CURRENT_ROW_ID : null}
+      class=${row.note ? "row note" : "row"}
+      role="row"
+      aria-rowindex=${position + 2}
+      aria-level="1"
+      aria-expanded=${row.note ? null : isExpanded}
+      onClick=${onClick}
+    >
+      ${cells}
     </div>
-  </div>`;
+    ${isExpanded && children}`;
 }
 
-const namesOf = (root) => [
-  "Received",
-  root === "v3" ? "Revision" : "Index",
-  "Change",
-  "Key",
-  "Value",
-  "TTL",
-];
+function FullChange({ dir, before, after }) {
+  if (dir) return null;
+  if (!isOmitted(before) && !isOmitted(after)) {
+    return html`<${Diff} before=${before?.text} after=${after?.text} />`;
+  }
+  const sizes = [
+    before && `${format.bytes(before.size)} before`,
+    after && `${format.bytes(after.size)} after`,
+  ];
+  return html`<p class="dim">Not shown: ${sizes.filter(Boolean).join(", ")}.</p>`;
+}
 
-// Render the visible rows. Row `open` is followed by its details. `turn(row)` expands or collapses
-// a row.
-export function ChangeList({ root, rows, open, turn, ...on }) {
-  const [height, measure] = useState(4);
+/**
+ * The panel below an expanded row. `onResize` gets the slots that its content needs.
+ */
+function Details({ row, slots, onResize }) {
+  const contentRef = useRef(null);
+  useLayoutEffect(() => {
+    const content = contentRef.current;
+    const observer = new ResizeObserver(() =>
+      onResize(Math.ceil(content.offsetHeight / ROW_PX)),
+    );
+    observer.observe(content);
+    return () => observer.disconnect();
+  }, []);
+  return html`
+    <div role="row" style=${{ height: `${slots * ROW_PX}px` }}>
+      <div class="more" role="gridcell" ref=${contentRef}>
+        <${FullChange} ...${row} />
+        <p class="on"><a href=${link.keys(row.root, row.path)}>Go to this key</a></p>
+      </div>
+    </div>`;
+}
+
+function Headings({ root }) {
+  const names = ["Received", capitalize(INDEX_TERMS[root]), "Change", "Key", "Value"];
+  return html`
+    <div class="row names" role="row" aria-rowindex="1">
+      ${names.map((name) => html`<span role="columnheader">${name}</span>`)}
+      <span role="columnheader" class="num">TTL</span>
+    </div>`;
+}
+
+/**
+ * Like `useVirtualList`. A row takes one slot, and the expanded one `detailSlots` more.
+ */
+function useExpandableList(rows, expanded, detailSlots) {
+  const position = rows.indexOf(expanded);
+  const extra = position < 0 ? 0 : detailSlots;
+  const slots = useVirtualList(rows.length + extra, ROW_PX);
+  const rowAt = (slot) => (slot <= position ? slot : Math.max(position, slot - extra));
+  const slotOf = (row) => (row > position ? row + extra : row);
+  const first = rowAt(slots.first);
+  const end = rowAt(slots.end - 1) + 1;
+  const padding = rowPadding(slotOf(first), rows.length + extra - slotOf(end), ROW_PX);
+  return { listRef: slots.listRef, first, end, padding };
+}
+
+/** Track the `current` row of keyboard navigation, which starts at row `first`. */
+function useRowCursor({ scrollerRef, rows, expanded, onToggle }, first) {
   const [current, setCurrent] = useState(null);
-  const at = rows.indexOf(open);
-  const slots = at < 0 ? 0 : height;
-  const {
-    listRef: list,
-    first: from,
-    end: to,
-  } = useVirtualList(rows.length + slots, ROW);
-  const rowAt = (slot) => (at < 0 || slot <= at ? slot : Math.max(at, slot - slots));
-  const slotOf = (row) => row + (row > at ? slots : 0);
-  const [first, last] = [rowAt(from), rowAt(to - 1) + 1];
-  const drawn = rows.slice(first, last);
-  const space = {
-    paddingTop: `${slotOf(first) * ROW}px`,
-    paddingBottom: `${(rows.length + slots - slotOf(last)) * ROW}px`,
-  };
-
   useLayoutEffect(() => {
     if (!current) return;
-    document.getElementById("current-change")?.scrollIntoView({ block: "nearest" });
-    list.current.parentElement.focus({ preventScroll: true });
+    document.getElementById(CURRENT_ROW_ID)?.scrollIntoView({ block: "nearest" });
+    scrollerRef.current.focus({ preventScroll: true });
   }, [current]);
+  const move = (step) => {
+    const position = current ? rows.indexOf(current) + step : first;
+    setCurrent(rows[clamp(position, 0, rows.length - 1)]);
+  };
+  const toggle = (row) => {
+    if (!row || row.note) return;
+    setCurrent(row);
+    onToggle(row);
+  };
+  useShortcuts({ j: () => move(1), k: () => move(-1) });
+  const onKeyDown = keyHandler({
+    ArrowDown: () => move(1),
+    ArrowUp: () => move(-1),
+    ArrowRight() {
+      if (current !== expanded) toggle(current);
+    },
+    ArrowLeft() {
+      if (current === expanded) toggle(current);
+    },
+    Enter: () => toggle(current),
+  });
+  return { current, toggle, onKeyDown };
+}
 
-  const isOpen = (row) => row === open;
-  const move = (step) => () =>
-    setCurrent(
-      rows[
-        current
-          ? Math.max(0, Math.min(rows.length - 1, rows.indexOf(current) + step))
-          : first
-      ],
-    );
-  const set = (wanted) => () =>
-    current && !current.note && isOpen(current) !== wanted && turn(current);
-  const keys = {
-    ArrowDown: move(1),
-    ArrowUp: move(-1),
-    ArrowRight: set(true),
-    ArrowLeft: set(false),
-    Enter: () => set(!isOpen(current))(),
-  };
-  const press = (event) => {
-    if (!keys[event.key] || event.target !== event.currentTarget) return;
-    event.preventDefault();
-    keys[event.key]();
-  };
-  useShortcuts({ j: move(1), k: move(-1) });
-
-  const line = (row, number) => {
-    const kind = row.note ? "note" : "one";
-    return [
-      html`<div
-        key=${keyOf(row)}
-        id=${row === current && "current-change"}
-        class=${`row ${kind}`}
-        role="row"
-        aria-rowindex=${first + number + 2}
-        aria-level="1"
-        aria-expanded=${row.note ? null : String(isOpen(row))}
-        onClick=${() => row.note || ((setCurrent(row), turn(row)))}
-      >
-        ${cells[kind](row)}
-      </div>`,
-      row === open &&
-        html`<${Details} key=${`${keyOf(row)} more`} row=${row} slots=${slots} measure=${measure} />`,
-    ];
-  };
-  return html`<div
-    class="log scroll"
-    role="treegrid"
-    tabindex="0"
-    aria-label="Events, newest first"
-    aria-rowcount=${rows.length + 1}
-    aria-activedescendant=${drawn.includes(current) ? "current-change" : null}
-    onKeyDown=${press}
-    ...${on}
-  >
-    <div class="row names" role="row" aria-rowindex="1">
-      ${namesOf(root).map((name) => html`<span role="columnheader" class=${name === "TTL" && "num"}>${name}</span>`)}
-    </div>
-    <div role="rowgroup" ref=${list} style=${space}>${drawn.flatMap(line)}</div>
-  </div>`;
+/**
+ * The visible `rows`, of which `expanded` is followed by its details.
+ *
+ * `onToggle` gets a row to expand or collapse. `onScrolled` gets whether the newest row
+ * has left the view.
+ */
+export function ChangeList(props) {
+  const { root, scrollerRef, rows, expanded, onPointerMove, onScrolled } = props;
+  const [detailSlots, setDetailSlots] = useState(INITIAL_DETAIL_SLOTS);
+  const { listRef, first, end, padding } = useExpandableList(
+    rows,
+    expanded,
+    detailSlots,
+  );
+  const { current, toggle, onKeyDown } = useRowCursor(props, first);
+  const visible = rows.slice(first, end);
+  const renderRow = (row, offset) => html`
+    <${Row}
+      key="${row.index} ${row.note ?? row.path}"
+      row=${row}
+      position=${first + offset}
+      isCurrent=${row === current}
+      isExpanded=${row === expanded}
+      onClick=${() => toggle(row)}
+    >
+      <${Details} row=${row} slots=${detailSlots} onResize=${setDetailSlots} />
+    <//>`;
+  return html`
+    <div
+      ref=${scrollerRef}
+      class="log scroll"
+      role="treegrid"
+      tabindex="0"
+      aria-label="Events, newest first"
+      aria-rowcount=${rows.length + 1}
+      aria-activedescendant=${visible.includes(current) ? CURRENT_ROW_ID : null}
+      onKeyDown=${onKeyDown}
+      onPointerMove=${onPointerMove}
+      onScroll=${(event) => onScrolled(event.target.scrollTop > ROW_PX)}
+    >
+      <${Headings} root=${root} />
+      <div role="rowgroup" ref=${listRef} style=${padding}>
+        ${visible.map(renderRow)}
+      </div>
+    </div>`;
 }

@@ -1,15 +1,89 @@
+// Summaries of the events: their rate, and the busiest directories.
+
+import { storeIndex } from "../../data/session.js";
 import { format, memberTime } from "../../lib/format.js";
 import { parentOf } from "../../lib/paths.js";
 import { html, useNow } from "../../lib/preact.js";
 import { Command, shellQuote } from "../../widgets/controls.js";
-import { address } from "./filters.js";
+import { filterLink } from "./filters.js";
 
-const terminal = ({ root, below }, index) =>
-  root === "v2"
-    ? `kvctl --api 2 watch --recursive --forever --after-index ${index} ${shellQuote(below)}`
-    : `kvctl watch --prefix --rev ${index + 1} ${shellQuote(below)}`;
+const BARS = 150;
+const BAR_SECONDS = 2;
+const BAR_WIDTH = 6;
+const BAR_GAP = 2;
+const CHART_WIDTH = BARS * (BAR_WIDTH + BAR_GAP) - BAR_GAP;
+const CHART_HEIGHT = 52;
+const SCALE_EVENTS_MIN = 10;
+const BURST_FACTOR = 3;
+const MEAN_SECONDS = 5;
+const BUSIEST_SHOWN = 5;
 
-function Busiest({ root, rows }) {
+const currentSecond = () => Math.floor(memberTime() / 1000);
+
+/** Counts the events of the last five minutes. */
+export class EventRate {
+  #countBySecond = new Map();
+
+  countEvent() {
+    const second = currentSecond();
+    this.#countBySecond.set(second, (this.#countBySecond.get(second) ?? 0) + 1);
+  }
+
+  /** Return the count of each bar, and the mean of the last full seconds. */
+  summarize() {
+    const now = currentSecond();
+    const firstBar = Math.floor(now / BAR_SECONDS) - BARS + 1;
+    const bars = new Array(BARS).fill(0);
+    let recent = 0;
+    for (const [second, count] of this.#countBySecond) {
+      const bar = Math.floor(second / BAR_SECONDS) - firstBar;
+      if (bar < 0) this.#countBySecond.delete(second);
+      else if (bar < BARS) bars[bar] += count;
+      if (second < now && second >= now - MEAN_SECONDS) recent += count;
+    }
+    return { bars, mean: recent / MEAN_SECONDS };
+  }
+}
+
+/** A bar chart of an EventRate, in which bursts stand out. */
+export function RateChart({ rate }) {
+  useNow();
+  const { bars, mean } = rate.summarize();
+  const highest = Math.max(...bars);
+  const counts = bars.filter(Boolean).sort((a, b) => a - b);
+  const median = counts[Math.floor(counts.length / 2)];
+  const renderBar = (count, position) => {
+    const fraction = count / Math.max(highest, SCALE_EVENTS_MIN);
+    const height = count && 1 + fraction * (CHART_HEIGHT - 2);
+    const isBurst = count > Math.max(SCALE_EVENTS_MIN, BURST_FACTOR * median);
+    return html`
+      <rect
+        class=${isBurst && "hot"}
+        x=${position * (BAR_WIDTH + BAR_GAP)}
+        y=${CHART_HEIGHT - height}
+        width=${BAR_WIDTH}
+        height=${height}
+      />`;
+  };
+  const peak = format.number(highest / BAR_SECONDS);
+  return html`
+    <div class="pulse">
+      <svg
+        viewBox="0 0 ${CHART_WIDTH} ${CHART_HEIGHT}"
+        preserveAspectRatio="none"
+        role="img"
+        aria-label="Events in the last five minutes, peak ${peak} per second"
+      >
+        ${bars.map(renderBar)}
+      </svg>
+      <p>
+        <b>${mean > 0 && mean < 1 ? "< 1" : format.number(mean)}</b><br />
+        <span class="dim">events per second</span>
+      </p>
+    </div>`;
+}
+
+function BusiestDirectories({ root, rows }) {
   const counts = new Map();
   for (const { path, note } of rows) {
     const directory = !note && parentOf(root, path);
@@ -17,72 +91,38 @@ function Busiest({ root, rows }) {
   }
   const busiest = Array.from(counts, ([path, count]) => ({ path, count }))
     .sort((a, b) => b.count - a.count)
-    .slice(0, 5);
+    .slice(0, BUSIEST_SHOWN);
   if (!busiest.length) return null;
-  const most = busiest[0].count;
-  return html`<section>
-    <h2>Busiest directories in this list</h2>
-    <ul class="busy">
-      ${busiest.map(
-        ({ path, count }) => html`<li key=${path}>
-          <a class="mono" href=${address({ root, below: path, kinds: [] })}>${path}</a>
-          <span>${format.number(count)}</span>
-          <i style=${{ "--part": `${(100 * count) / most}%` }} />
-        </li>`,
-      )}
-    </ul>
-  </section>`;
-}
-
-export function Aside({ params, rows, index }) {
-  return html`<aside class="aside scroll" aria-label="More about events">
-    <${Busiest} root=${params.root} rows=${rows} />
+  const renderDirectory = ({ path, count }) => html`
+    <li key=${path}>
+      <a class="mono" href=${filterLink({ root, below: path })}>${path}</a>
+      <span>${format.number(count)}</span>
+      <i style=${{ "--part": format.percent(count / busiest[0].count) }} />
+    </li>`;
+  return html`
     <section>
-      <h2>Watch from the command line</h2>
-      <${Command} text=${terminal(params, index)} />
-    </section>
-  </aside>`;
+      <h2>Busiest directories in this list</h2>
+      <ul class="busy">${busiest.map(renderDirectory)}</ul>
+    </section>`;
 }
 
-const BARS = 150; // two seconds per bar
-
-export class Rate {
-  counts = new Map();
-
-  add(count) {
-    const second = Math.floor(memberTime() / 1000);
-    this.counts.set(second, (this.counts.get(second) ?? 0) + count);
-  }
-
-  // The bars for five minutes, and the change rate over the last five full seconds.
-  look() {
-    const now = Math.floor(memberTime() / 1000);
-    const bars = new Array(BARS).fill(0);
-    let recent = 0;
-    for (const [second, count] of this.counts) {
-      const at = BARS - 1 - Math.floor(now / 2) + Math.floor(second / 2);
-      if (at < 0) this.counts.delete(second);
-      else if (at < BARS) bars[at] += count;
-      if (second < now && second >= now - 5) recent += count;
-    }
-    return [bars, recent / 5];
-  }
+function watchCommand({ root, below }, index) {
+  const path = shellQuote(below);
+  if (root === "v3") return `kvctl watch --prefix --rev ${index + 1} ${path}`;
+  return `kvctl --api 2 watch --recursive --forever --after-index ${index} ${path}`;
 }
 
-export function RateChart({ rate }) {
-  useNow();
-  const [bars, mean] = rate.look();
-  const highest = Math.max(...bars);
-  const usual = bars.filter(Boolean).toSorted((a, b) => a - b);
-  const words = `Events in the last five minutes, peak ${format.number(highest / 2)} per second`;
-  return html`<div class="pulse">
-    <svg viewBox="0 0 1198 52" preserveAspectRatio="none" role="img" aria-label=${words}>
-      ${bars.map((count, at) => {
-        const height = count && 1 + (count / Math.max(highest, 10)) * 50;
-        const hot = count > 10 && count > usual[usual.length >> 1] * 3;
-        return html`<rect class=${hot && "hot"} x=${at * 8} y=${52 - height} width="6" height=${height} />`;
-      })}
-    </svg>
-    <p><b>${mean > 0 && mean < 1 ? "< 1" : format.number(mean)}</b><br /><span class="dim">events per second</span></p>
-  </div>`;
+/**
+ * The busiest directories among the `rows`, and the command that continues the list.
+ */
+export function EventsSidebar({ filter, rows }) {
+  const index = rows[0]?.index ?? storeIndex(filter.root);
+  return html`
+    <aside class="aside scroll" aria-label="More about events">
+      <${BusiestDirectories} root=${filter.root} rows=${rows} />
+      <section>
+        <h2>Watch from the command line</h2>
+        <${Command} text=${watchCommand(filter, index)} />
+      </section>
+    </aside>`;
 }

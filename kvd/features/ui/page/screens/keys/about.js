@@ -1,55 +1,80 @@
-import { format } from "../../lib/format.js";
-import { CLIENT_URL, link } from "../../lib/paths.js";
-import { html, useEffect, useNow } from "../../lib/preact.js";
-import { Command, shellQuote } from "../../widgets/controls.js";
-import { isOutdated, lifetime } from "../../widgets/status.js";
-import { inside } from "./entries.js";
+// The sidebar with the metadata of the open key or directory.
 
-function commands(root, path, dir) {
-  if (root === "v3")
-    return [`kvctl get ${dir ? "--prefix --keys-only " : ""}${shellQuote(path)}`];
-  const address = CLIENT_URL + `v2/keys${link.keys(root, path).slice("#/keys".length)}`;
+import { leaseId } from "../../data/leases.js";
+import { hasLostQuorum, session } from "../../data/session.js";
+import { capitalize, format } from "../../lib/format.js";
+import { CLIENT_URL, encodePath, INDEX_TERMS } from "../../lib/paths.js";
+import { html } from "../../lib/preact.js";
+import { Button, Command, shellQuote } from "../../widgets/controls.js";
+import { Ttl } from "../../widgets/status.js";
+import { Facts } from "../../widgets/table.js";
+import { describeContents } from "./entries.js";
+
+function EntryFacts({ entry }) {
+  const { root, kind, lease, countdown } = entry;
+  const ttl =
+    lease || countdown
+      ? html`<${Ttl} lease=${lease} countdown=${countdown} />`
+      : kind === "key" && "none";
+  const facts = [
+    [`Modified ${INDEX_TERMS[root]}`, format.number(entry.modified)],
+    [`Created ${INDEX_TERMS[root]}`, format.number(entry.created)],
+    ["Version", format.number(entry.version)],
+    ["TTL", ttl],
+    ["Lease", lease && html`<span class="mono">${leaseId(lease)}</span>`],
+    ["Contents", describeContents(entry)],
+    ["Size", format.bytes(entry.size)],
+  ];
+  return html`<${Facts} facts=${facts} />`;
+}
+
+function Consistency({ entry, member, onQuorumRead }) {
+  if (hasLostQuorum()) {
+    const since = format.clock(session.status.health.since ?? entry.readAt);
+    return html`
+      <p class="dim">
+        Serializable (local) read from ${member}, as of ${since}.
+        The cluster has no quorum, so this may be stale.
+      </p>`;
+  }
+  const index = `${INDEX_TERMS[entry.root]} ${format.number(entry.index)}`;
+  const origin = `from ${member}, at ${index} (${format.clock(entry.readAt)})`;
+  if (entry.quorum) {
+    return html`<p class="dim">Linearizable read ${origin}. Confirmed by a quorum.</p>`;
+  }
+  return html`
+    <p class="dim">Serializable (local) read ${origin}. It may be stale.</p>
+    <p class="tools"><${Button} onClick=${onQuorumRead}>Read with quorum<//></p>`;
+}
+
+function readCommands({ root, path, kind }) {
+  const isKey = kind === "key";
+  if (root === "v3") {
+    return [`kvctl get ${isKey ? "" : "--prefix --keys-only "}${shellQuote(path)}`];
+  }
+  const url = `${CLIENT_URL}v2/keys${encodePath(path)}`;
   return [
-    `kvctl --api 2 ${dir ? "ls" : "get"} ${shellQuote(path)}`,
-    `curl ${shellQuote(address)}`,
+    `kvctl --api 2 ${isKey ? "get" : "ls"} ${shellQuote(path)}`,
+    `curl ${shellQuote(url)}`,
   ];
 }
 
-export function About({ root, path, entry, me, status, reload }) {
-  const now = useNow();
-  const isDue = isOutdated(entry, now);
-  useEffect(() => {
-    if (isDue) reload();
-  }, [isDue, entry]);
-  const point = root === "v3" ? "revision" : "index";
-  const facts = [
-    [`Modified ${point}`, format.number(entry.modified)],
-    [`Created ${point}`, format.number(entry.created)],
-    entry.version != null && ["Version", format.number(entry.version)],
-    ["TTL", lifetime(entry, now) || (!entry.lease && !entry.dir && "none")],
-    entry.lease && ["Lease", html`<span class="mono">${entry.lease}</span>`],
-    entry.dir ? ["Contents", inside(entry)] : ["Size", format.bytes(entry.size)],
-  ].filter((fact) => fact && fact[1]);
-  const lost = status?.members && !status.leader;
-  return html`<aside class="aside scroll">
-    <section>
-      <h2>${entry.dir ? "Directory details" : "Key details"}</h2>
-      <dl class="facts">${facts.map(([name, value]) => [html`<dt>${name}</dt>`, html`<dd>${value}</dd>`])}</dl>
-    </section>
-    <section>
-      <h2>Read consistency</h2>
-      <p class="dim">
-        ${entry.quorum && !lost ? "Linearizable" : "Serializable (local)"} read from ${me.member}, ${
-          lost
-            ? `as of ${format.clock(status.health?.since ?? entry.at)}. The cluster has no quorum, so this may be stale.`
-            : `at ${point} ${format.number(entry.index)} (${format.clock(entry.at)}). ${entry.quorum ? "Confirmed by a quorum" : "It may be stale"}.`
-        }
-      </p>
-      ${!entry.quorum && !lost && html`<p class="tools"><button class="button" onClick=${() => reload({ quorum: true })}>Read with quorum</button></p>`}
-    </section>
-    <section>
-      <h2>Command line</h2>
-      ${commands(root, path, entry.dir).map((text) => html`<${Command} text=${text} />`)}
-    </section>
-  </aside>`;
+/** The sidebar for an Entry that was read from `member`. It is empty without one. */
+export function About({ entry, member, onQuorumRead }) {
+  if (!entry || entry.kind === "missing") return html`<aside class="aside" />`;
+  return html`
+    <aside class="aside scroll">
+      <section>
+        <h2>${capitalize(entry.kind)} details</h2>
+        <${EntryFacts} entry=${entry} />
+      </section>
+      <section>
+        <h2>Read consistency</h2>
+        <${Consistency} entry=${entry} member=${member} onQuorumRead=${onQuorumRead} />
+      </section>
+      <section>
+        <h2>Command line</h2>
+        ${readCommands(entry).map((text) => html`<${Command} text=${text} />`)}
+      </section>
+    </aside>`;
 }

@@ -1,96 +1,144 @@
+// A key's value and its history.
+
+import { HISTORY_MAX } from "../../data/entry.js";
 import { REPLAYED } from "../../data/watch.js";
-import { arrayOf } from "../../lib/bytes.js";
+import { arrayOf, isOmitted } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
-import { isJson } from "../../lib/lines.js";
-import { html, useState } from "../../lib/preact.js";
+import { diffValues, isJson } from "../../lib/lines.js";
+import { nameOf } from "../../lib/paths.js";
+import { html, useMemo, useRef, useState } from "../../lib/preact.js";
+import { Button } from "../../widgets/controls.js";
 import { Diff, describeValue, HexDump, Value, VIEWS } from "../../widgets/value.js";
-import { HISTORY_MAX } from "./entry.js";
 
-function Change({ change, restore }) {
-  const {
-    index,
-    action,
-    version,
-    old,
-    new: now,
-    old_size: before,
-    new_size: after,
-  } = change;
-  const unseen = (value, size) => value == null && size != null;
-  const ends = now == null && after == null;
-  return html`<li>
-    <span class="dim" title=${version && `Version ${version}`}>${format.number(index)}</span>
-    <div>
-      ${(ends || (old == null && before == null)) && html`<span class="dim">${action}</span>`}
-      ${
-        unseen(old, before) || unseen(now, after)
-          ? html`<p>${[before, after]
-              .filter((size) => size != null)
-              .map(format.bytes)
-              .join(" → ")}</p>`
-          : html`<${Diff} before=${old} after=${now} linesMax=${12} />`
-      }
-      ${restore && now != null && html`<button class="button plain" onClick=${() => restore(now)}>Restore</button>`}
-    </div>
-  </li>`;
-}
+const PREVIEW_BYTES = 256;
+const CHANGE_LINES = 12;
+const DOWNLOAD_MS = 10_000;
+const HISTORY_SCOPES = {
+  v2: `among the store's last ${REPLAYED} writes and later ones`,
+  v3: "since the last compaction",
+};
 
-// `restore` is called with an older value.
-export function Changes({ root, state: { history, unknown, entry }, restore }) {
-  const changes = history?.changes ?? [];
-  if (!entry && !changes.length) return null;
-  const scope =
-    root === "v3"
-      ? "since the last compaction"
-      : `among the store's last ${REPLAYED} writes and later ones`;
-  const count =
-    changes.length === HISTORY_MAX
-      ? `The last ${HISTORY_MAX} changes`
-      : `${format.count(changes.length, "change")} ${scope}`;
-  return html`<div class="sheet-head">
-      <h2>History</h2>
-      <span class="dim">${unknown ? "Could not be loaded" : history || root === "v2" ? count : ""}</span>
-    </div>
-    <ol class="changes">
-      ${changes.map((change) => html`<${Change} key=${change.index} change=${change} restore=${change.index !== entry?.modified && restore} />`)}
-    </ol>`;
-}
+const Heading = ({ title, note, children }) => html`
+  <div class="sheet-head">
+    <h2>${title}</h2>
+    <span class="dim">${note}</span>
+    ${children}
+  </div>`;
 
 function download({ path, binary }) {
+  // With another type, a browser could render the value as a page of the member.
+  const blob = new Blob([arrayOf(binary)], { type: "application/octet-stream" });
   const anchor = document.createElement("a");
-  // With another type, a browser could render the value as a page with the member's origin.
-  anchor.href = URL.createObjectURL(
-    new Blob([arrayOf(binary)], { type: "application/octet-stream" }),
-  );
-  anchor.download = path.split("/").pop() || "value";
+  anchor.href = URL.createObjectURL(blob);
+  anchor.download = nameOf(path) || "value";
   anchor.click();
-  setTimeout(() => URL.revokeObjectURL(anchor.href), 10_000);
+  setTimeout(() => URL.revokeObjectURL(anchor.href), DOWNLOAD_MS);
 }
 
-export function Content({ entry, fresh }) {
-  const [view, setView] = useState(VIEWS[0]);
-  const { value, head, size, lossy } = entry;
-  if (lossy) {
-    return html`<div class="sheet-head"><h2>Value</h2><span class="dim">Binary. The v2 API replaces bytes that are not UTF-8.</span></div>
-      <${Value} text=${lossy} view="Raw" />`;
-  }
-  const save = html`<button class="button" onClick=${() => download(entry)}>Download</button>`;
-  if (value == null) {
-    return html`<div class="sheet-head">
-        <h2>Value</h2>
-        <span class="dim">${entry.text ? "" : "Binary, "}${format.bytes(size)}${head?.length < 2 * size && " (preview)"}</span>
-        <div class="choice">${save}</div>
-      </div>
-      <${HexDump} binary=${entry.binary.slice(0, 256)} />`;
-  }
-  const views = isJson(value) ? VIEWS : VIEWS.slice(1);
-  const shown = views.includes(view) ? view : views[0];
-  return html`<div class="sheet-head">
-      <h2>Value</h2>
-      <span class="dim">${describeValue(value, size)}</span>
+function DownloadableValue({ entry }) {
+  const kind = entry.isText ? "" : "Binary, ";
+  const extent = entry.size > PREVIEW_BYTES ? " (preview)" : "";
+  return html`
+    <${Heading} title="Value" note=${kind + format.bytes(entry.size) + extent}>
+      <div class="choice"><${Button} onClick=${() => download(entry)}>Download<//></div>
+    <//>
+    <${HexDump} binary=${entry.binary.slice(0, PREVIEW_BYTES)} />`;
+}
+
+/** Return the positions of the lines that the last update of `text` has changed. */
+function useFreshLines(text) {
+  const previous = useRef(text);
+  return useMemo(() => {
+    if (previous.current === text) return null;
+    const lines = diffValues(previous.current, text).filter(([sign]) => sign !== "-");
+    previous.current = text;
+    return new Set(
+      lines.flatMap(([sign], position) => (sign === "+" ? [position] : [])),
+    );
+  }, [text]);
+}
+
+function TextValue({ text, size }) {
+  const [preferredView, setPreferredView] = useState("Formatted");
+  const views = useMemo(
+    () => VIEWS.filter((name) => name !== "Formatted" || isJson(text)),
+    [text],
+  );
+  const note = useMemo(() => describeValue(text, size), [text, size]);
+  const freshLines = useFreshLines(text);
+  const view = views.includes(preferredView) ? preferredView : views[0];
+  const renderView = (name) => html`
+    <button aria-pressed=${name === view} onClick=${() => setPreferredView(name)}>
+      ${name}
+    </button>`;
+  return html`
+    <${Heading} title="Value" note=${note}>
       <div class="choice" role="group" aria-label="Display format">
-        ${views.map((name) => html`<button aria-pressed=${name === shown} onClick=${() => setView(name)}>${name}</button>`)}
+        ${views.map(renderView)}
       </div>
-    </div>
-    <${Value} text=${value} view=${shown} freshLines=${fresh} />`;
+    <//>
+    <${Value} text=${text} view=${view} freshLines=${freshLines} />`;
+}
+
+/** The value of a key's Entry. */
+export function KeyValue({ entry }) {
+  if (entry.lossyText) {
+    const note = "Binary. The v2 API replaces bytes that are not UTF-8.";
+    return html`
+      <${Heading} title="Value" note=${note} />
+      <${Value} text=${entry.lossyText} view="Raw" />`;
+  }
+  if (entry.text === undefined) return html`<${DownloadableValue} entry=${entry} />`;
+  return html`<${TextValue} text=${entry.text} size=${entry.size} />`;
+}
+
+function ValueChange({ before, after }) {
+  if (isOmitted(before) || isOmitted(after)) {
+    const sizes = [before, after].filter(Boolean).map(({ size }) => format.bytes(size));
+    return html`<p>${sizes.join(" → ")}</p>`;
+  }
+  return html`
+    <${Diff} before=${before?.text} after=${after?.text} linesMax=${CHANGE_LINES} />`;
+}
+
+function HistoryItem({ change, onRestore }) {
+  const { index, action, version, before, after } = change;
+  const restoreButton = html`
+    <button class="button plain" onClick=${() => onRestore(after.text)}>
+      Restore
+    </button>`;
+  return html`
+    <li>
+      <span class="dim" title=${version && `Version ${version}`}>
+        ${format.number(index)}
+      </span>
+      <div>
+        ${!(before && after) && html`<span class="dim">${action}</span>`}
+        <${ValueChange} before=${before} after=${after} />
+        ${onRestore && after?.text !== undefined && restoreButton}
+      </div>
+    </li>`;
+}
+
+function describeHistory(root, { changes, isComplete, error }) {
+  if (error) return `Could not be loaded. ${error.message}`;
+  if (!isComplete) return "Loading…";
+  if (changes.length === HISTORY_MAX) return `The last ${HISTORY_MAX} changes`;
+  return `${format.count(changes.length, "change")} ${HISTORY_SCOPES[root]}`;
+}
+
+/** The `history` from `useEntry`. `onRestore`, if given, gets the text to restore. */
+export function KeyHistory({ entry, history, onRestore }) {
+  const hasNeverExisted =
+    entry.kind === "missing" && history.isComplete && !history.changes.length;
+  if (hasNeverExisted) return null;
+  const renderChange = (change) => html`
+    <${HistoryItem}
+      key=${change.index}
+      change=${change}
+      onRestore=${change.index !== entry.modified && onRestore}
+    />`;
+  return html`
+    <${Heading} title="History" note=${describeHistory(entry.root, history)} />
+    <ol class="changes">${history.changes.map(renderChange)}</ol>`;
 }

@@ -1,138 +1,313 @@
-import { CONFLICT, save } from "../../data/writes.js";
-import { binaryOf } from "../../lib/bytes.js";
-import { format } from "../../lib/format.js";
-import { isJson } from "../../lib/lines.js";
-import { topOf } from "../../lib/paths.js";
-import { html, useState } from "../../lib/preact.js";
-import { Diff } from "../../widgets/value.js";
+// The key editor: a form, a review of the change, and what became of saving it.
 
-export const NOT_ALLOWED =
-  "Editing is disabled again. Enable it in the top bar to continue; your draft is kept.";
+import { entrySource } from "../../data/keys.js";
+import { useQuery } from "../../data/query.js";
+import { perUser } from "../../data/session.js";
+import { saveKey, useWrite } from "../../data/writes.js";
+import { binaryOf, readBinaryFile } from "../../lib/bytes.js";
+import { format } from "../../lib/format.js";
+import { isJson, parsesAsJson } from "../../lib/lines.js";
+import { INDEX_TERMS, link, navigate, withSlash } from "../../lib/paths.js";
+import { html, useState } from "../../lib/preact.js";
+import { Button } from "../../widgets/controls.js";
+import { Diff } from "../../widgets/value.js";
+import { placeId } from "./tree-model.js";
+
+/**
+ * An unsaved edit. Only the user changes it, never a reload of the key.
+ *
+ * @typedef {object} Draft
+ * @property {Entry | null} base The key that the edit started from. Null creates one.
+ * @property {string} path
+ * @property {string} text
+ * @property {{name: string, binary: string}} [file] The value instead of `text`.
+ * @property {string} ttl Seconds as typed. Empty keeps the TTL.
+ * @property {boolean} [isUnconfirmed] Whether an attempt to save it may have succeeded.
+ */
+
+// The drafts by the place at which they were started, so that they survive navigation.
+const drafts = perUser(() => new Map());
+
+/** What a form says if editing has timed out. */
+export const EDITING_ENDED =
+  "Editing is disabled again. " +
+  "Enable it in the top bar to continue; your draft is kept.";
+
+/** What a form says if the outcome of its write is unknown. */
+export const OUTCOME_UNKNOWN = "The change may or may not have been applied.";
+
 const BREAKS_JSON = "The current value is valid JSON, but the new one is not.";
 
-function parses(text) {
-  try {
-    JSON.parse(text);
-    return true;
-  } catch {
-    return false;
-  }
+const asBase = (entry) => (entry.kind === "key" ? entry : null);
+
+const createDraft = (entry, text = entry.text ?? "") => ({
+  base: asBase(entry),
+  path: entry.kind === "directory" ? withSlash(entry.path) : entry.path,
+  text,
+  ttl: "",
+});
+
+/** Make the editor of an Entry open with this text. */
+export function startDraft(entry, text) {
+  drafts().set(placeId(entry), createDraft(entry, text));
 }
 
-const Button = ({ children, ...rest }) =>
-  html`<button type="button" class="button" ...${rest}>${children}</button>`;
-
-// A textarea normalizes CRLF to LF.
-const isDos = (text) => text.includes("\r\n") && !/[^\r]\n|\r(?!\n)/.test(text);
-
-function EditConflict({ base, now, text, goOn, take }) {
-  const told = now
-    ? `Another client modified this key at index ${format.number(now.modified)}. Your changes have not been saved.`
-    : "This key was deleted while you were editing it. Your changes have not been saved.";
-  const column = (title, value) =>
-    html`<section><h3>${title}</h3><${Diff} before=${base?.value} after=${value} contextLines=${2} /></section>`;
-  return html`<div class="meanwhile" role="alert">
-    <p>${told}</p>
-    <div class="both">${column("Their changes", now?.value)} ${column("Your changes", text)}</div>
-    <p class="tools"><${Button} onClick=${goOn}>Keep mine</${Button}>${now && html`<${Button} onClick=${take}>Use theirs</${Button}>`}</p>
-  </div>`;
+function useDraft(entry) {
+  const kept = drafts();
+  const id = placeId(entry);
+  const [draft, setDraft] = useState(() => kept.get(id) ?? createDraft(entry));
+  const update = (fields) => {
+    kept.set(id, { ...(kept.get(id) ?? draft), ...fields });
+    setDraft(kept.get(id));
+  };
+  return { draft, update, discard: () => kept.delete(id) };
 }
 
-// Unsaved edits by key URL, so that they survive navigation.
-export const drafts = new Map();
+/** Return the text to store. A textarea turns CRLF into LF, which this undoes. */
+function storedText({ base, text }) {
+  const original = base?.text ?? "";
+  const usesCrlf = original.includes("\r\n") && !/[^\r]\n|\r(?!\n)/.test(original);
+  return usesCrlf ? text.replace(/\r?\n/g, "\r\n") : text;
+}
 
-// `entry` is the key's live state, or null to create a key below `path`.
-export function Editor({ root, path, entry, allowed, reload, done: leave }) {
-  const address = root + path;
-  const [base, setBase] = useState(drafts.get(address)?.base ?? entry);
-  const [text, setText] = useState(drafts.get(address)?.text ?? entry?.value ?? "");
-  const type = ({ target }) => (
-    setText(target.value), drafts.set(address, { base, text: target.value })
-  );
-  const done = (at) => (drafts.delete(address), leave(at));
-  const [file, setFile] = useState(null);
-  const [name, setName] = useState(path);
-  const [ttl, setTtl] = useState("");
-  const [review, setReview] = useState(false);
-  const [problem, setProblem] = useState("");
-  const asFile = base && base.value == null;
-  const creates = !path || base === null;
+const draftBinary = (draft) => draft.file?.binary ?? binaryOf(storedText(draft));
 
-  if (entry?.modified !== base?.modified) {
-    const goOn = () => setBase(entry);
-    const take = () => (setBase(entry), setText(entry.value ?? ""));
-    return html`<${EditConflict} base=${base} now=${entry} text=${asFile ? null : text} goOn=${goOn} take=${take} />`;
-  }
-  const left =
-    base?.ttl == null
-      ? null
-      : Math.max(1, Math.ceil(base.ttl - (Date.now() - base.at) / 1000));
-  const ends = left !== null || Boolean(base?.lease);
-  const stored = isDos(base?.value ?? "") ? text.replace(/\r?\n/g, "\r\n") : text;
-  const write = async () => {
-    const binary = file
-      ? Array.from(new Uint8Array(await file.arrayBuffer()), (byte) =>
-          String.fromCharCode(byte),
-        ).join("")
-      : binaryOf(stored);
-    const kept = ttl === "" && ends;
-    setProblem("");
-    try {
-      await save({
-        root,
-        path: name,
-        binary,
-        prevIndex: base?.modified,
-        ttl: kept ? left : Number(ttl),
-        keepLease: kept,
-      });
-      done(name);
-    } catch (error) {
-      setReview(false);
-      setProblem(
-        error.code === CONFLICT && !base ? "This key already exists." : error.message,
-      );
-      if (error.code === CONFLICT) reload();
-    }
-  };
-  const look = (event) => {
-    event.preventDefault();
-    const parts = name.split("/");
-    const bad =
-      name === topOf(root) ||
-      name.endsWith("/") ||
-      (root === "v2" && (parts[0] || parts.some((part) => /^\.{1,2}$/.test(part))));
-    setProblem(bad ? "This is not a valid key path." : "");
-    setReview(!bad);
-  };
-  const lives = html`<label class="lives">
-    TTL
-    <input class="input" inputmode="numeric" pattern="[0-9]*" value=${ttl} placeholder=${ends ? "unchanged" : "none"} onInput=${(event) => setTtl(event.target.value)} />
-    seconds${ends && " (0 removes the TTL)"}
+function isKeyPath(root, path) {
+  if (path === "" || path.endsWith("/")) return false;
+  return root === "v3" || (path.startsWith("/") && !/\/\.\.?(\/|$)/.test(path));
+}
+
+const needsFile = ({ base }) => Boolean(base) && base.text === undefined;
+
+const PathField = ({ draft, update }) => html`
+  <label>
+    Path
+    <input
+      class="input mono"
+      value=${draft.path}
+      spellcheck=${false}
+      onInput=${(event) => update({ path: event.target.value, isUnconfirmed: false })}
+    />
   </label>`;
-  if (review) {
-    return html`<div class="edit">
-      ${creates && html`<p>Creates <b class="mono">${name}</b>.</p>`}
-      ${
-        file
-          ? html`<p>${base ? format.bytes(base.size) : "Nothing"} → ${format.bytes(file.size)} of ${file.name}</p>`
-          : html`<${Diff} before=${base?.value} after=${stored} contextLines=${3} />`
-      }
-      ${!file && isJson(base?.value ?? "") && !parses(stored) && html`<p class="problem" role="alert">${BREAKS_JSON}</p>`}
-      ${ttl !== "" && html`<p>TTL: ${Number(ttl) ? format.duration(Number(ttl)) : "none"}.</p>`}
-      ${!allowed && html`<p class="problem">${NOT_ALLOWED}</p>`}
-      <p class="tools">${allowed && html`<${Button} onClick=${write}>Save</${Button}>`}<${Button} onClick=${() => setReview(false)}>Back</${Button}></p>
-    </div>`;
+
+const TextField = ({ draft, update }) => html`
+  <textarea
+    class="input mono"
+    aria-label="Value"
+    value=${draft.text}
+    spellcheck=${false}
+    onInput=${(event) => update({ text: event.target.value, file: undefined })}
+  />`;
+
+function FileField({ draft, update }) {
+  const onChange = async (event) => {
+    const [file] = event.target.files;
+    update({ file: undefined });
+    if (file) update({ file: { name: file.name, binary: await readBinaryFile(file) } });
+  };
+  return html`
+    <label>
+      New value, from a file
+      <input type="file" required=${!draft.file} onChange=${onChange} />
+    </label>`;
+}
+
+function TtlField({ draft, update }) {
+  const expires = Boolean(draft.base?.lease || draft.base?.countdown);
+  return html`
+    <label class="lives">
+      TTL
+      <input
+        class="input"
+        inputmode="numeric"
+        pattern="[0-9]*"
+        value=${draft.ttl}
+        placeholder=${expires ? "unchanged" : "none"}
+        onInput=${(event) => update({ ttl: event.target.value })}
+      />
+      seconds${expires && " (0 removes the TTL)"}
+    </label>`;
+}
+
+function DraftForm({ draft, update, problem, onReview, onCancel }) {
+  const submit = (event) => {
+    event.preventDefault();
+    onReview();
+  };
+  return html`
+    <form class="edit" onSubmit=${submit}>
+      ${!draft.base && html`<${PathField} draft=${draft} update=${update} />`}
+      <${needsFile(draft) ? FileField : TextField} draft=${draft} update=${update} />
+      <${TtlField} draft=${draft} update=${update} />
+      <p class="problem" role="alert">${problem}</p>
+      <p class="tools">
+        <button class="button" disabled=${needsFile(draft) && !draft.file}>
+          Review
+        </button>
+        <${Button} onClick=${onCancel}>Cancel<//>
+      </p>
+    </form>`;
+}
+
+function DraftChange({ draft }) {
+  const { base, file } = draft;
+  if (file) {
+    const before = base ? format.bytes(base.size) : "Nothing";
+    return html`<p>${before} → ${format.bytes(file.binary.length)} of ${file.name}</p>`;
   }
-  return html`<form class="edit" onSubmit=${look}>
-    ${creates && html`<label>Path<input class="input mono" value=${name} spellcheck=${false} onInput=${(event) => setName(event.target.value)} /></label>`}
-    ${
-      asFile
-        ? html`<label>New value, from a file <input type="file" required onChange=${(event) => setFile(event.target.files[0])} /></label>`
-        : html`<textarea class="input mono" aria-label="Value" spellcheck=${false} value=${text} onInput=${type} />`
+  const text = storedText(draft);
+  const breaksJson = isJson(base?.text ?? "") && !parsesAsJson(text);
+  return html`
+    <${Diff} before=${base?.text} after=${text} contextLines=${3} />
+    ${breaksJson && html`<p class="problem" role="alert">${BREAKS_JSON}</p>`}`;
+}
+
+function Review({ draft, canEdit, isSaving, onSave, onBack }) {
+  const ttl = Number(draft.ttl) ? format.duration(Number(draft.ttl)) : "none";
+  const saveButton = html`
+    <${Button} disabled=${isSaving} onClick=${onSave}>
+      ${isSaving ? "Saving…" : "Save"}
+    <//>`;
+  return html`
+    <div class="edit">
+      ${!draft.base && html`<p>Creates <b class="mono">${draft.path}</b>.</p>`}
+      <${DraftChange} draft=${draft} />
+      ${draft.ttl !== "" && html`<p>TTL: ${ttl}.</p>`}
+      ${!canEdit && html`<p class="problem">${EDITING_ENDED}</p>`}
+      <p class="tools" aria-live="polite">
+        ${(canEdit || isSaving) && saveButton}
+        <${Button} disabled=${isSaving} onClick=${onBack}>Back<//>
+      </p>
+    </div>`;
+}
+
+function describeConflict(draft, theirs) {
+  const index =
+    theirs && `${INDEX_TERMS[theirs.root]} ${format.number(theirs.modified)}`;
+  if (draft.isUnconfirmed) {
+    const change = theirs ? `was modified at ${index}` : "has been deleted";
+    return `${OUTCOME_UNKNOWN} The key ${change}, and does not have your value now.`;
+  }
+  const cause = theirs
+    ? `Another client modified this key at ${index}.`
+    : "This key was deleted while you were editing it.";
+  return `${cause} Your changes have not been saved.`;
+}
+
+/** The choice between a draft and `theirs`, the key as it is now, or null. */
+function Conflict({ draft, theirs, onResolve }) {
+  const column = (title, text) => html`
+    <section>
+      <h3>${title}</h3>
+      <${Diff} before=${draft.base?.text} after=${text} contextLines=${2} />
+    </section>`;
+  const keepMine = () => onResolve({ base: theirs });
+  const takeTheirs = () => onResolve({ ...createDraft(theirs), file: undefined });
+  return html`
+    <div class="meanwhile" role="alert">
+      <p>${describeConflict(draft, theirs)}</p>
+      <div class="both">
+        ${column("Their changes", theirs?.text)}
+        ${column("Your changes", needsFile(draft) ? null : draft.text)}
+      </div>
+      <p class="tools">
+        <${Button} onClick=${keepMine}>Keep mine<//>
+        ${theirs && html`<${Button} onClick=${takeTheirs}>Use theirs<//>`}
+      </p>
+    </div>`;
+}
+
+const ValueArrived = ({ onDone }) => html`
+  <div class="meanwhile" role="alert">
+    <p>The member did not confirm your change, but the key now has your value.</p>
+    <p class="tools"><${Button} onClick=${onDone}>Show the key<//></p>
+  </div>`;
+
+function describeFailure({ state, message }, draft) {
+  if (state === "unknown") return `${OUTCOME_UNKNOWN} ${message}`;
+  if (state === "rejected") return message;
+  return draft.base
+    ? "This key has changed in the meantime."
+    : "This key already exists.";
+}
+
+/** Save a draft, and record the Outcome in it, even if the user leaves meanwhile. */
+async function saveDraft(root, { draft, update, discard }) {
+  const { path, base } = draft;
+  const binary = draftBinary(draft);
+  const ttl = draft.ttl === "" ? null : Number(draft.ttl);
+  update({ isUnconfirmed: true });
+  const outcome = await saveKey({ root, path, base, binary, ttl });
+  if (outcome.state === "applied") discard();
+  // An earlier attempt stays unconfirmed, although this one has certainly failed.
+  else if (outcome.state !== "unknown") update({ isUnconfirmed: draft.isUnconfirmed });
+  return outcome;
+}
+
+/**
+ * Return the Entry at a draft's path if it is known to differ from the draft's base.
+ */
+function useChangedEntry(draft, openEntry) {
+  const isElsewhere = draft.path !== openEntry.path;
+  const needsCheck = isElsewhere && draft.isUnconfirmed;
+  const { data } = useQuery(needsCheck && entrySource(openEntry.root, draft.path));
+  const current = isElsewhere ? data : openEntry;
+  return current && asBase(current)?.modified !== draft.base?.modified ? current : null;
+}
+
+/** The editor of a key's live `entry`. For any other Entry, it creates a key there. */
+export function Editor({ entry, canEdit, onClose }) {
+  const { draft, update, discard } = useDraft(entry);
+  const [step, setStep] = useState({ name: "form" });
+  const showForm = (problem) => setStep({ name: "form", problem });
+  const close = () => {
+    discard();
+    onClose();
+  };
+  const showKey = () => {
+    close();
+    navigate(link.keys(entry.root, draft.path));
+  };
+  const [write, run] = useWrite((outcome) => {
+    if (outcome.state === "applied") showKey();
+    else showForm(describeFailure(outcome, draft));
+  });
+  const changed = useChangedEntry(draft, entry);
+  const isSaving = write.state === "pending" || write.state === "applied";
+  const { isUnconfirmed } = draft;
+
+  // The watch can report the editor's own write before its response arrives.
+  if (changed && !isSaving) {
+    if (isUnconfirmed && changed.binary === draftBinary(draft)) {
+      return html`<${ValueArrived} onDone=${showKey} />`;
     }
-    ${lives}
-    <p class="problem" role="alert">${problem}</p>
-    <p class="tools"><button class="button">Review</button><${Button} onClick=${() => done()}>Cancel</${Button}></p>
-  </form>`;
+    const resolve = (fields) => {
+      update({ ...fields, isUnconfirmed: false });
+      showForm();
+    };
+    return html`
+      <${Conflict} draft=${draft} theirs=${asBase(changed)} onResolve=${resolve} />`;
+  }
+  if (step.name === "review") {
+    return html`
+      <${Review}
+        draft=${draft}
+        canEdit=${canEdit}
+        isSaving=${isSaving}
+        onSave=${() => run(saveDraft(entry.root, { draft, update, discard }))}
+        onBack=${() => showForm()}
+      />`;
+  }
+  const review = () => {
+    if (isKeyPath(entry.root, draft.path)) setStep({ name: "review" });
+    else showForm("This is not a valid key path.");
+  };
+  return html`
+    <${DraftForm}
+      draft=${draft}
+      update=${update}
+      problem=${step.problem ?? (isUnconfirmed && OUTCOME_UNKNOWN)}
+      onReview=${review}
+      onCancel=${close}
+    />`;
 }

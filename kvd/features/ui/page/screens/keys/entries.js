@@ -1,62 +1,120 @@
+// The table of a directory's children.
+
+import { keepCurrent, readListing, useChildDetails } from "../../data/keys.js";
+import { useQueries } from "../../data/query.js";
 import { format } from "../../lib/format.js";
-import { link } from "../../lib/paths.js";
-import { html, useEffect, useNow } from "../../lib/preact.js";
-import { lifetime, Waiting } from "../../widgets/status.js";
+import { CLIENT_URL, link, withSlash } from "../../lib/paths.js";
+import { html } from "../../lib/preact.js";
+import { Command } from "../../widgets/controls.js";
+import {
+  Failure,
+  ManualRefresh,
+  Pending,
+  PendingRows,
+  Ttl,
+  Waiting,
+} from "../../widgets/status.js";
 import { useVirtualList } from "../../widgets/virtual-list.js";
-import { useLoading } from "./tree-model.js";
 
 const ROW_PX = 29;
+const HIDDEN_KEYS_HINT =
+  "Hidden keys (names that start with _) are not listed. " +
+  "Enter the full path to open one.";
 
-// Names are shown relative to `path`.
-export function Entries({ tree, directory, path }) {
-  const now = useNow();
-  const { children = [], next, root, match, problem } = directory;
-  const count = children.length + (next ? 1 : 0);
-  const { listRef: list, first: first, end: last } = useVirtualList(count, ROW_PX);
-  const shown = children
-    .slice(first, last)
-    .map((entry, at) => ({ entry, at: first + at }));
-  if (next && last === count) shown.push({ directory, next });
-  const above = directory.path === path ? "" : directory.path.replace(/\/?$/, "/");
-  useLoading(tree, shown, now);
-  useEffect(() => {
-    if (!directory.children) tree.load(directory);
-  }, [directory]);
-  if (problem && !directory.children)
-    return html`<p class="problem">${problem.message}</p>`;
-  if (!directory.children) return html`<${Waiting} />`;
-  if (!count) {
-    const hidden =
-      root === "v2" &&
-      " Hidden keys (names that start with _) are not listed. Enter the full path to open one.";
-    return html`<p class="dim empty">${match ? `No names contain “${match}”.` : "This directory is empty."}${hidden}</p>`;
-  }
-  const space = {
-    paddingTop: `${first * ROW_PX}px`,
-    paddingBottom: `${(count - last) * ROW_PX}px`,
-  };
-  const row = ({ entry, at }) =>
-    entry
-      ? html`<div role="row" key=${entry.path} aria-rowindex=${at + 2}>
-          <span role="cell"><a href=${link.keys(root, entry.path)} class=${entry.dir ? "dir" : ""}>${above + entry.name || "/"}</a></span>
-          <span role="cell" class="peek">${entry.dir ? inside(entry) : entry.text === false ? "binary" : entry.value}</span>
-          <span role="cell" class="num">${format.bytes(entry.size)}</span>
-          <span role="cell" class="num">${lifetime(entry, now)}</span>
-        </div>`
-      : html`<div role="row" key="more"><span role="cell" class="dim">Loading…</span></div>`;
-  return html`<div class="entries" role="table" aria-label="Entries" aria-rowcount=${next ? -1 : count + 1}>
-    <div role="row" class="names" aria-rowindex="1">
-      <span role="columnheader">Name</span><span role="columnheader">Value</span>
-      <span role="columnheader" class="num">Size</span><span role="columnheader" class="num">TTL</span>
-    </div>
-    <div role="rowgroup" ref=${list} style=${space}>${shown.map(row)}</div>
-  </div>`;
+/** Describe a directory's `count`, which in v3 includes all nested keys. */
+export const describeContents = ({ root, count }) =>
+  root === "v3" ? format.count(count, "key") : format.count(count, "entry", "entries");
+
+/** The start of a child's value, or its number of keys, from `useChildDetails`. */
+export function Preview({ child, details: { data, error } }) {
+  if (!data || error) return html`<${Pending} error=${error} />`;
+  if (child.dir) return describeContents({ root: child.root, count: data.count });
+  return data.size ? (data.preview ?? "binary") : null;
 }
 
-// Describe a directory's size. In v3, this counts all nested keys.
-export const inside = ({ root, count }) =>
-  count == null
-    ? ""
-    : root === "v3"
-      ? format.count(count, "key")
-      : format.count(count, "entry", "entries");
+function EntryRow({ child, prefix, position }) {
+  const details = useChildDetails(child);
+  return html`
+    <div role="row" aria-rowindex=${position + 2}>
+      <span role="cell">
+        <a href=${link.keys(child.root, child.path)} class=${child.dir ? "dir" : ""}>
+          ${prefix + child.name || "/"}
+        </a>
+      </span>
+      <span role="cell" class="peek">
+        <${Preview} child=${child} details=${details} />
+      </span>
+      <span role="cell" class="num">${format.bytes(details.data?.size)}</span>
+      <span role="cell" class="num">
+        <${Ttl} lease=${child.lease} countdown=${child.countdown} />
+      </span>
+    </div>`;
+}
+
+const LastRow = ({ query }) => html`
+  <div role="row"><span role="cell"><${PendingRows} query=${query} /></span></div>`;
+
+function EntryTable({ items, isComplete, prefix }) {
+  const { listRef, first, end, padding } = useVirtualList(items.length, ROW_PX);
+  const visible = items.slice(first, end);
+  keepCurrent(useQueries(), visible);
+  const renderItem = ({ child, query }, offset) => {
+    if (!child) return html`<${LastRow} query=${query} />`;
+    return html`
+      <${EntryRow}
+        key=${child.path}
+        child=${child}
+        prefix=${prefix}
+        position=${first + offset}
+      />`;
+  };
+  const rowCount = isComplete ? items.length + 1 : -1;
+  return html`
+    <div class="entries" role="table" aria-label="Entries" aria-rowcount=${rowCount}>
+      <div role="row" class="names" aria-rowindex="1">
+        <span role="columnheader">Name</span>
+        <span role="columnheader">Value</span>
+        <span role="columnheader" class="num">Size</span>
+        <span role="columnheader" class="num">TTL</span>
+      </div>
+      <div role="rowgroup" ref=${listRef} style=${padding}>
+        ${visible.map(renderItem)}
+      </div>
+    </div>`;
+}
+
+function NoEntries({ root, match }) {
+  const text = match ? `No names contain “${match}”.` : "This directory is empty.";
+  return html`<p class="dim empty">${text} ${root === "v2" && HIDDEN_KEYS_HINT}</p>`;
+}
+
+/**
+ * The children of `directory`. They have their full paths unless it is at `openPath`.
+ */
+export function Entries({ directory, openPath }) {
+  const listing = readListing(useQueries(), directory);
+  const [firstPage] = listing.pages;
+  if (firstPage.state === "loading") return html`<${Waiting} />`;
+  if (!firstPage.data) return html`<${Failure} feeds=${[firstPage]} />`;
+  const prefix = directory.path === openPath ? "" : withSlash(directory.path);
+  const content = listing.items.length
+    ? html`<${EntryTable} ...${listing} prefix=${prefix} />`
+    : html`<${NoEntries} ...${directory} />`;
+  return html`
+    <${ManualRefresh} query=${firstPage} subject="This directory" />
+    ${content}`;
+}
+
+/** How to create the first key. */
+export function EmptyStore({ root }) {
+  const command =
+    root === "v3"
+      ? `kvctl --endpoints ${CLIENT_URL} put /hello world`
+      : `curl -X PUT ${CLIENT_URL}v2/keys/hello -d value=world`;
+  return html`
+    <div class="empty">
+      <h2>No keys yet</h2>
+      <p>Create one with this command:</p>
+      <${Command} text=${command} />
+    </div>`;
+}

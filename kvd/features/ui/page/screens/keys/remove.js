@@ -1,35 +1,90 @@
-import { CONFLICT, remove } from "../../data/writes.js";
-import { format } from "../../lib/format.js";
-import { html, useState } from "../../lib/preact.js";
-import { Button } from "../../widgets/controls.js";
-import { NOT_ALLOWED } from "./editor.js";
+// The form that deletes a key or a directory.
 
-export function Remove({ root, path, entry, allowed, reload, done }) {
+import { deleteEntry, useWrite } from "../../data/writes.js";
+import { link, nameOf, navigate, parentOf } from "../../lib/paths.js";
+import { html, useLayoutEffect, useState } from "../../lib/preact.js";
+import { Button } from "../../widgets/controls.js";
+import { ManualRefresh } from "../../widgets/status.js";
+import { EDITING_ENDED, OUTCOME_UNKNOWN } from "./editor.js";
+import { describeContents } from "./entries.js";
+
+function describeScope(entry) {
+  if (entry.kind !== "directory") return ".";
+  const nested = entry.root === "v2" ? ", including subdirectories" : "";
+  return ` and its contents: ${describeContents(entry)}${nested}.`;
+}
+
+function describeWrite({ state, message }) {
+  if (state === "unknown") return `${OUTCOME_UNKNOWN} ${message}`;
+  if (state !== "conflict") return message;
+  return "Another client modified this. Review the change before deleting.";
+}
+
+/** Return what the user must type to delete a directory. It is never empty. */
+const confirmationOf = ({ path }) => nameOf(path) || path;
+
+/** Return the Entry that the user has agreed to delete. Only a conflict replaces it. */
+function useTarget(entry, query, write) {
+  const [target, setTarget] = useState(entry);
+  const needsReview = write.state === "conflict" && !query.isRefreshing;
+  useLayoutEffect(() => {
+    if (needsReview && entry.kind === target.kind) setTarget(entry);
+  }, [needsReview]);
+  // Deleting a v2 directory has no condition, so the form must show what it has now.
+  return entry.root === "v2" && entry.kind === "directory" ? entry : target;
+}
+
+const Confirmation = ({ expected, onChange }) => html`
+  <label>
+    <span>Type the directory name to confirm: <b class="mono">${expected}</b></span>
+    <input class="input mono" onInput=${(event) => onChange(event.target.value)} />
+  </label>`;
+
+const AlreadyGone = ({ write, onClose }) => html`
+  <div class="meanwhile" role="alert">
+    <p>
+      ${write.state === "unknown" && "The member did not confirm the deletion. "}
+      This path no longer exists.
+    </p>
+    <p class="tools"><${Button} onClick=${onClose}>Close<//></p>
+  </div>`;
+
+/** The form that deletes the open `entry`, which `query` keeps current. */
+export function DeleteForm({ entry, query, canEdit, onClose }) {
+  const { root, path } = entry;
   const [typed, setTyped] = useState("");
-  const [problem, setProblem] = useState("");
-  const { dir, count } = entry;
-  const name = path.replace(/\/$/, "").split("/").pop() || path;
-  const sure = allowed && (!dir || typed === name);
-  const go = async (event) => {
+  const [write, run] = useWrite(({ state }) => {
+    if (state === "applied") navigate(link.keys(root, parentOf(root, path)));
+  });
+  const target = useTarget(entry, query, write);
+  const isDeleting = write.state === "pending" || write.state === "applied";
+  if (entry.kind === "missing" && !isDeleting) {
+    return html`<${AlreadyGone} write=${write} onClose=${onClose} />`;
+  }
+  const isDirectory = target.kind === "directory";
+  const isConfirmed = canEdit && (!isDirectory || typed === confirmationOf(target));
+  const submit = (event) => {
     event.preventDefault();
     // Enter submits the form even while it has no button.
-    if (!sure) return;
-    try {
-      await remove({ root, path, ...entry });
-      done();
-    } catch (error) {
-      setProblem(
-        error.code === CONFLICT
-          ? "Another client modified this. Review the change before deleting."
-          : error.message,
-      );
-      reload();
-    }
+    if (isConfirmed && !isDeleting) run(deleteEntry(target));
   };
-  return html`<form class="edit" onSubmit=${go}>
-    <p>Deletes <b class="mono">${path}</b>${dir ? ` and its contents: ${root === "v3" ? format.count(count, "key") : format.count(count, "entry", "entries") + ", including subdirectories"}.` : "."}</p>
-    ${dir && html`<label>Type the directory name to confirm<input class="input mono" value=${typed} onInput=${(event) => setTyped(event.target.value)} /></label>`}
-    <p class="problem" role="alert">${allowed ? problem : NOT_ALLOWED}</p>
-    <p class="tools">${sure && html`<button class="button danger">Delete</button>`}<${Button} onClick=${() => done(path)}>Cancel</${Button}></p>
-  </form>`;
+  const confirmation = html`
+    <${Confirmation} expected=${confirmationOf(target)} onChange=${setTyped} />`;
+  const deleteButton = html`
+    <button class="button danger" disabled=${isDeleting}>
+      ${isDeleting ? "Deleting…" : "Delete"}
+    </button>`;
+  return html`
+    <form class="edit" onSubmit=${submit}>
+      <${ManualRefresh} query=${query} subject="This directory" />
+      <p>Deletes <b class="mono">${path}</b>${describeScope(target)}</p>
+      ${isDirectory && confirmation}
+      <p class="problem" role="alert">
+        ${describeWrite(write)} ${!canEdit && EDITING_ENDED}
+      </p>
+      <p class="tools" aria-live="polite">
+        ${isConfirmed && deleteButton}
+        <${Button} disabled=${isDeleting} onClick=${onClose}>Cancel<//>
+      </p>
+    </form>`;
 }

@@ -1,142 +1,158 @@
-import { format } from "../../lib/format.js";
-import { link, navigate, topOf } from "../../lib/paths.js";
-import { html, useLayoutEffect, useNow, useState } from "../../lib/preact.js";
+// The key tree, with its keyboard navigation.
+
+import { keepCurrent, useChildDetails } from "../../data/keys.js";
+import { useQueries } from "../../data/query.js";
+import { clamp, format } from "../../lib/format.js";
+import { link, navigate } from "../../lib/paths.js";
+import { html, useLayoutEffect, useState } from "../../lib/preact.js";
 import { Icon } from "../../widgets/controls.js";
-import { useShortcuts } from "../../widgets/keyboard.js";
-import { lifetime } from "../../widgets/status.js";
+import { keyHandler, useShortcuts } from "../../widgets/keyboard.js";
+import { Pending, PendingRows, Ttl } from "../../widgets/status.js";
 import { useVirtualList } from "../../widgets/virtual-list.js";
-import { useLoading, useTree } from "./tree-model.js";
+import { Preview } from "./entries.js";
+import { isSamePlace, placeId } from "./tree-model.js";
 
-const ROW_PX = 25;
+const ROW_PX = 25; // --row in the style sheet
 
-const label = ({ root, path, name }) => (path === topOf(root) ? root : name || "/");
+const openPlace = ({ root, path }) => navigate(link.keys(root, path));
 
-function Row({ row, id, here, active, now, onClick }) {
-  const { entry, level } = row;
-  const style = { "--level": level };
-  if (!entry) {
-    return html`<li role="none" style=${style}>
-      <span class="leaf" /><span class="dim">Loading…</span>
-    </li>`;
-  }
-  const { dir, open, value, text, count } = entry;
-  return html`<li
-    id=${id}
-    role="treeitem"
-    class=${active ? "active" : ""}
-    aria-level=${level + 1}
-    aria-setsize=${row.count}
-    aria-posinset=${row.at + 1}
-    aria-selected=${here}
-    aria-expanded=${dir ? Boolean(open) : null}
-    style=${style}
-    onClick=${onClick}
-  >
-    ${dir ? html`<${Icon} name="twist" class=${open ? "twist open" : "twist"} />` : html`<span class="leaf" />`}
-    <span class=${dir ? "dir" : "name"}>${label(entry)}</span>
-    <span class="peek">${dir || text !== false ? value : "binary"}</span>
-    <span class=${dir ? "end" : "end ttl"}>${dir ? format.number(count) : lifetime(entry, now)}</span>
-  </li>`;
+// The v3 key "a/" has the same path as its directory.
+const rowKey = ({ child, query }) =>
+  child ? `${child.dir} ${placeId(child)}` : query.source.key.join();
+
+function DirectoryCells({ child, isOpen, count }) {
+  const { data, error } = useChildDetails(child);
+  const size = data
+    ? format.number(data.count ?? count)
+    : html`<${Pending} error=${error} />`;
+  return html`
+    <${Icon} name="twist" class=${isOpen ? "twist open" : "twist"} />
+    <span class="dir">${child.name || "/"}</span>
+    <span class="peek" />
+    <span class="end">${size}</span>`;
 }
 
-export function Tree({ tree, route }) {
-  useTree(tree);
-  const now = useNow();
-  const { rows } = tree;
-  const {
-    listRef: list,
-    first: first,
-    end: last,
-  } = useVirtualList(rows.length, ROW_PX);
-  const [cursor, setCursor] = useState(null);
-  const same = (entry, other) =>
-    entry?.root === other?.root && entry?.path === other?.path;
-  const isHere = ({ entry }) => same(entry, route);
-  const at = cursor
-    ? rows.findIndex(({ entry }) => same(entry, cursor) && entry.dir === cursor.dir)
-    : -1;
-  const shown = rows.slice(first, last);
-  useLoading(tree, shown, now);
+function KeyCells({ child }) {
+  const details = useChildDetails(child);
+  return html`
+    <span class="leaf" />
+    <span class="name">${child.name || "/"}</span>
+    <span class="peek"><${Preview} child=${child} details=${details} /></span>
+    <span class="end ttl">
+      <${Ttl} lease=${child.lease} countdown=${child.countdown} />
+    </span>`;
+}
 
-  const see = (index) => {
-    const scroller = list.current.parentElement;
-    const top = index * ROW_PX;
-    if (top < scroller.scrollTop) scroller.scrollTop = top;
-    else if (top + 2 * ROW_PX > scroller.scrollTop + scroller.clientHeight)
-      scroller.scrollTop = top + 2 * ROW_PX - scroller.clientHeight;
+function Row({ id, row, isSelected, isActive, setOpen }) {
+  const { child, level, isOpen } = row;
+  const style = { "--level": level };
+  if (!child) {
+    return html`
+      <li role="none" style=${style}>
+        <span class="leaf" /><${PendingRows} query=${row.query} />
+      </li>`;
+  }
+  const onClick = (event) => {
+    const isOnArrow = event.target.closest(".twist");
+    if (child.dir) setOpen(child, isOnArrow || isSelected ? !isOpen : true);
+    if (!isOnArrow) openPlace(child);
   };
-  const move = (index) => {
-    const next = Math.max(0, Math.min(rows.length - 1, index));
-    if (!rows[next]?.entry) return;
-    setCursor(rows[next].entry);
-    see(next);
-    list.current.focus({ preventScroll: true });
-  };
-  // Keyboard navigation starts at the open key.
-  useLayoutEffect(() => {
-    const index = rows.findIndex(isHere);
-    if (index < 0) return;
-    setCursor(rows[index].entry);
-    see(index);
-  }, [route.root, route.path, rows.some(isHere)]);
-
-  const enter = ({ root, path }) => navigate(link.keys(root, path));
-  const click = (entry) => (event) => {
-    const twist = event.target.closest(".twist");
-    if (entry.dir)
-      tree.toggle(
-        entry,
-        twist || (entry.root === route.root && entry.path === route.path)
-          ? !entry.open
-          : true,
-      );
-    if (!twist) enter(entry);
-  };
-  const press = (event) => {
-    const { entry, level } = rows[at] ?? {};
-    const above = () =>
-      rows.findLastIndex((row, index) => index < at && row.level < level);
-    const actions = {
-      ArrowDown: () => move(at + 1),
-      ArrowUp: () => move(at - 1),
-      Home: () => move(0),
-      End: () => move(rows.length - 1),
-      ArrowRight: () => entry?.dir && (entry.open ? move(at + 1) : tree.toggle(entry)),
-      ArrowLeft: () =>
-        entry?.open ? tree.toggle(entry) : above() >= 0 && move(above()),
-      Enter: () => entry && enter(entry),
-    };
-    if (!actions[event.key] || event.altKey || event.ctrlKey || event.metaKey) return;
-    event.preventDefault();
-    actions[event.key]();
-  };
-  useShortcuts({ j: () => move(at + 1), k: () => move(Math.max(0, at - 1)) });
-
-  const space = {
-    paddingTop: `${first * ROW_PX}px`,
-    paddingBottom: `${(rows.length - last) * ROW_PX + 10}px`,
-  };
-  return html`<div class="scroll">
-    <ul
-      role="tree"
-      aria-label="Keys"
-      tabindex="0"
-      ref=${list}
-      style=${space}
-      aria-activedescendant=${at >= first && at < last ? `row-${at}` : null}
-      onKeyDown=${press}
+  return html`
+    <li
+      id=${id}
+      role="treeitem"
+      class=${isActive ? "active" : ""}
+      style=${style}
+      aria-level=${level + 1}
+      aria-setsize=${row.siblings}
+      aria-posinset=${row.position + 1}
+      aria-selected=${isSelected}
+      aria-expanded=${child.dir ? isOpen : null}
+      onClick=${onClick}
     >
-      ${shown.map(
-        (row, index) => html`<${Row}
-          key=${row.entry ? row.entry.root + row.entry.path + (row.entry.dir ? "/" : "") : `more ${row.directory.root}${row.directory.path}`}
-          id=${`row-${first + index}`}
-          row=${row}
-          here=${isHere(row)}
-          active=${first + index === at}
-          now=${now}
-          onClick=${row.entry && click(row.entry)}
-        />`,
-      )}
-    </ul>
-  </div>`;
+      <${child.dir ? DirectoryCells : KeyCells} ...${row} />
+    </li>`;
+}
+
+/** Scroll as little as possible to show the row at a position, and the one after it. */
+function revealRow(scroller, position) {
+  const top = position * ROW_PX;
+  const least = top + 2 * ROW_PX - scroller.clientHeight;
+  scroller.scrollTop = clamp(scroller.scrollTop, Math.min(least, top), top);
+}
+
+/** Track the position of the `active` row, which starts at the selected one. */
+function useTreeCursor({ rows, selected, setOpen }, listRef) {
+  const [cursor, setCursor] = useState(null);
+  const active = rows.findIndex(
+    (row) => isSamePlace(row.child, cursor) && row.child.dir === cursor.dir,
+  );
+  const activate = (position) => {
+    if (!rows[position]?.child) return;
+    setCursor(rows[position].child);
+    revealRow(listRef.current.parentElement, position);
+  };
+  const moveTo = (position) => {
+    activate(clamp(position, 0, rows.length - 1));
+    listRef.current.focus({ preventScroll: true });
+  };
+  const selectedPosition = rows.findIndex((row) => isSamePlace(row.child, selected));
+  useLayoutEffect(
+    () => activate(selectedPosition),
+    [placeId(selected), selectedPosition >= 0],
+  );
+
+  const { child, level, isOpen } = rows[active] ?? {};
+  useShortcuts({ j: () => moveTo(active + 1), k: () => moveTo(active - 1) });
+  const onKeyDown = keyHandler({
+    ArrowDown: () => moveTo(active + 1),
+    ArrowUp: () => moveTo(active - 1),
+    Home: () => moveTo(0),
+    End: () => moveTo(rows.findLastIndex((row) => row.child)),
+    ArrowRight() {
+      if (isOpen) moveTo(active + 1);
+      else if (child?.dir) setOpen(child, true);
+    },
+    ArrowLeft() {
+      if (isOpen) setOpen(child, false);
+      else activate(rows.slice(0, active).findLastIndex((row) => row.level < level));
+    },
+    Enter() {
+      if (child) openPlace(child);
+    },
+  });
+  return { active, onKeyDown };
+}
+
+/** The visible `rows` of `useKeyTree`. `selected` is the open place. */
+export function Tree({ rows, selected, setOpen }) {
+  const { listRef, first, end, padding } = useVirtualList(rows.length, ROW_PX);
+  const { active, onKeyDown } = useTreeCursor({ rows, selected, setOpen }, listRef);
+  const visible = rows.slice(first, end);
+  keepCurrent(useQueries(), visible);
+  const renderRow = (row, offset) => html`
+    <${Row}
+      key=${rowKey(row)}
+      id="row-${first + offset}"
+      row=${row}
+      isSelected=${isSamePlace(row.child, selected)}
+      isActive=${first + offset === active}
+      setOpen=${setOpen}
+    />`;
+  const isActiveVisible = active >= first && active < end;
+  return html`
+    <div class="scroll">
+      <ul
+        ref=${listRef}
+        role="tree"
+        tabindex="0"
+        style=${padding}
+        aria-label="Keys"
+        aria-busy=${visible.some((row) => !row.child)}
+        aria-activedescendant=${isActiveVisible ? `row-${active}` : null}
+        onKeyDown=${onKeyDown}
+      >
+        ${visible.map(renderRow)}
+      </ul>
+    </div>`;
 }

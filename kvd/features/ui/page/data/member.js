@@ -1,0 +1,119 @@
+// The web UI's own endpoints, which describe the user, the cluster and its clients.
+
+import { clamp, memberTime, setClock } from "../lib/format.js";
+import { queryString } from "../lib/paths.js";
+import { requestPrivate } from "./http.js";
+import { discardQueries, refreshQueries } from "./query.js";
+import { credentials, session } from "./session.js";
+
+const STATUS_MS = 900; // The next tick of the query loop makes this a second.
+const STATUS_SILENCE_MS = 10_000;
+const CLIENTS_MS = 2000;
+const MEMBERS_MS = 60_000;
+const CHART_MS_MIN = 2000;
+const CHART_MS_MAX = 30_000;
+const CHART_STEPS = 360;
+const CHART_SPAN_MS_MIN = 60_000;
+
+/** Return a string that changes whenever the user, or what the user can read, does. */
+export const viewerOf = (me) =>
+  JSON.stringify([me?.user, me?.roots, me?.read, me?.serving]);
+
+/** The source of the user's identity and permissions. It also updates `session`. */
+export const meSource = {
+  key: ["me"],
+  lane: "session",
+  isOutdated: (me, ageMs) =>
+    ageMs >= STATUS_MS && me.access !== (session.status ?? me).access,
+  async load(context) {
+    const me = await requestPrivate("me", context);
+    const isSameViewer = viewerOf(me) === viewerOf(session.me);
+    session.me = me;
+    setClock(me.time);
+    // Users or roles have changed, so a denied request may succeed now.
+    if (isSameViewer)
+      refreshQueries((query) => query.error && query.lane !== "session");
+    else discardQueries((query) => query.lane !== "session");
+    return me;
+  },
+};
+
+/** The source of the cluster's health and revisions. It also updates `session`. */
+export const statusSource = {
+  key: ["status"],
+  lane: "session",
+  isOutdated: (_, ageMs) => ageMs >= STATUS_MS,
+  async load(context) {
+    session.status = await requestPrivate("status", {
+      ...context,
+      silenceMs: STATUS_SILENCE_MS,
+    });
+    return session.status;
+  },
+};
+
+/** Switch to the login `{user, password}`. Throws ApiError if it cannot be verified. */
+export async function signIn(login) {
+  await requestPrivate("me", {}, login);
+  credentials.set(login);
+  discardQueries(() => true);
+}
+
+/** Forget the login, and all that was loaded with it. */
+export function signOut() {
+  credentials.clear();
+  discardQueries(() => true);
+}
+
+/** The source of the member's heaviest clients. */
+export const clientsSource = {
+  key: ["clients"],
+  isOutdated: (_, ageMs) => ageMs >= CLIENTS_MS,
+  load: (context) => requestPrivate("clients", context),
+};
+
+const readCluster = (range, context) =>
+  requestPrivate(`cluster?${queryString(range)}`, context);
+
+/** The source of the list of members. */
+export const membersSource = {
+  key: ["members"],
+  lane: "detail",
+  isOutdated: (_, ageMs) => ageMs >= MEMBERS_MS,
+  load: async (context) => (await readCluster({ from: memberTime() }, context)).members,
+};
+
+/** Read the last `lengthMs`, but nothing before the cluster's known history starts. */
+async function readRecentCluster(lengthMs, historyStart, context) {
+  const from = Math.max(historyStart ?? 0, memberTime() - lengthMs);
+  const cluster = await readCluster({ from }, context);
+  const knownTimes = cluster.state_histories
+    .flatMap(({ spans }) => spans)
+    .filter(({ state }) => state !== "unknown")
+    .map((span) => span.from);
+  const start = Math.min(cluster.to - CHART_SPAN_MS_MIN, ...knownTimes);
+  if (historyStart || start <= cluster.from) return { cluster, historyStart };
+  return readRecentCluster(lengthMs, start, context);
+}
+
+/**
+ * Return the source of `{cluster, endsNow}` for the last `lengthMs`, or `from` `to`.
+ */
+export function clusterSource({ from, to, lengthMs = to - from }) {
+  const endsNow = from === undefined;
+  const currentHealth = () => session.status?.health.title;
+  // Reloading sooner would hardly move the charts.
+  const intervalMs = clamp(lengthMs / CHART_STEPS, CHART_MS_MIN, CHART_MS_MAX);
+  return {
+    key: ["cluster", from, lengthMs],
+    isOutdated: ({ health }, ageMs) =>
+      ageMs >= intervalMs || health !== currentHealth(),
+    async load(context, previous) {
+      const health = currentHealth();
+      const result = endsNow
+        ? await readRecentCluster(lengthMs, previous?.historyStart, context)
+        : { cluster: await readCluster({ from, to }, context) };
+      return { ...result, endsNow, health };
+    },
+  };
+}
