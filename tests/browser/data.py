@@ -54,6 +54,14 @@ def put_v3(server: Server, pairs: Mapping[str, str]) -> None:
     write(server, "POST", "/v3/kv/txn", json.dumps({"success": puts}))
 
 
+def set_key(server: Server, api: str, path: str, value: str) -> None:
+    """Set a key of the API ``v2`` or ``v3``."""
+    if api == "v2":
+        put(server, path, value)
+    else:
+        put_v3(server, {path: value})
+
+
 def _base64(text: str) -> str:
     return b64encode(text.encode(errors="surrogateescape")).decode()
 

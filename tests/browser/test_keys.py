@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.browser.data import delete, put, put_v3, write
+from tests.browser.data import delete, put, put_v3, set_key, write
 from tests.support.polling import until
 from tests.support.ttls import LONG_TTL, Countdown
 
@@ -50,6 +50,40 @@ def test_empty_cluster_shows_instructions_for_creating_the_first_key(
     expect(page.locator("main#keys")).to_contain_text("put /hello world")
     page.goto(f"{empty.url}/ui/#/keys/")
     expect(page.locator("main#keys")).to_contain_text(f"curl -X PUT {empty.url}/v2")
+
+
+@pytest.mark.parametrize(("empty", "other"), [("#/v3/", "v2"), ("#/keys/", "v3")])
+def test_empty_store_points_to_the_other_api_once_that_has_keys(
+    visit, make_members, empty, other
+):
+    (member,) = make_members(1)
+    page = visit(member.url, empty).page
+    pointer = page.get_by_role("link", name=f"Show the {other} keys")
+    expect(page.locator("main#keys")).to_contain_text("No keys yet")
+    expect(page.locator(".freshness")).to_have_text("Live")
+    expect(pointer).to_have_count(0)
+    set_key(member, other, "/first", "hello")
+    pointer.click()
+    expect(page.get_by_role("table", name="Entries")).to_contain_text("hello")
+
+
+def test_only_formatted_json_unescapes_printable_text(member, open_key):
+    kept = r"\\u4e2d \u0022 \u202e \u200b \u00a0 \ud83d \n \/"
+    stored = rf'{{"\u540d": "\u4E2D\u6587 \ud83d\udd11 {kept}"}}'
+    put(member, "/escaped", stored)
+    may = ["clipboard-read", "clipboard-write"]
+    opened, shown = open_key("/escaped", permissions=may)
+    expect(shown.locator(".lines")).to_contain_text(f'"名": "中文 \U0001f511 {kept}"')
+    shown.get_by_role("button", name="Copy value").click()
+    until(lambda: opened.page.evaluate("navigator.clipboard.readText()") == stored)
+    shown.get_by_role("button", name="Raw").click()
+    expect(shown.locator(".lines")).to_have_text(stored)
+    allow_changes(opened.page)
+    shown.get_by_role("button", name="Edit").click()
+    expect(shown.get_by_label("Value")).to_have_value(stored)
+    shown.get_by_label("Value").fill(stored.replace(r"\u540d", "名"))
+    shown.get_by_role("button", name="Review").click()
+    expect(shown.locator("del")).to_have_text(stored)
 
 
 def test_clicking_through_the_key_tree_shows_the_selected_keys_value(visit, member):

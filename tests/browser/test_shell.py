@@ -59,6 +59,7 @@ def test_read_only_ui_has_no_edit_buttons(visit, members):
     page = visit(members[0].url, "#/keys/web/title").page
     expect(page.locator("#keys .lines")).to_contain_text("Our orders")
     expect(page.get_by_text("Read-only")).to_be_visible()
+    expect(page.get_by_title("--ui edit")).to_have_text("Read-only")
     for name in ("Read-only", "Edit", "Delete", "New key"):
         expect(page.get_by_role("button", name=name)).to_have_count(0)
 

@@ -10,6 +10,11 @@ const NAME = "k";
 const LITERAL = "v";
 
 const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
+// A surrogate pair is one escape. Short escapes match too, so that \\u0041 stays
+// intact.
+const JSON_ESCAPE = /\\ud[89ab]\w\w\\ud[c-f]\w\w|\\u\w{4}|\\[^/]/gi;
+// These would be invisible, or would change how the surrounding text reads.
+const KEPT_ESCAPED = /["\\\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/u;
 const INDENT_LEVELS_MAX = 40;
 const HEX_LINE_BYTES = 16;
 const DIFF_CELLS_MAX = 2_000_000;
@@ -30,10 +35,16 @@ export const isJson = (text) => /^\s*[{[]/.test(text) && parsesAsJson(text);
 const opens = (word) => word === "{" || word === "[";
 const closes = (word) => word === "}" || word === "]";
 
+const unescapePrintable = (word) =>
+  word.replace(JSON_ESCAPE, (sequence) => {
+    const character = JSON.parse(`"${sequence}"`);
+    return KEPT_ESCAPED.test(character) ? sequence : character;
+  });
+
 function jsonToken(word, nextWord) {
   if (word === ":") return [PUNCTUATION, ": "];
   if (word === "," || opens(word) || closes(word)) return [PUNCTUATION, word];
-  return [nextWord === ":" ? NAME : LITERAL, word];
+  return [nextWord === ":" ? NAME : LITERAL, unescapePrintable(word)];
 }
 
 // JSON.parse would round long numbers and drop duplicate names, so this uses tokens.
@@ -146,5 +157,8 @@ function formattedStrings(value) {
  * @returns {["-" | "+" | " ", string][]} Each line, with its sign as in a patch.
  */
 export function diffValues(before, after) {
-  return compareLines(formattedStrings(before), formattedStrings(after));
+  const diff = compareLines(formattedStrings(before), formattedStrings(after));
+  if (before === after || diff.some(([sign]) => sign !== " ")) return diff;
+  // Formatting has hidden the change, which is in white space or escapes.
+  return compareLines(before?.split("\n") ?? [], after?.split("\n") ?? []);
 }

@@ -74,7 +74,11 @@ function EditCountdown({ endsAt, disable }) {
 function EditSwitch({ me, editMode }) {
   const label = html`<${Icon} name="lock" />Read-only`;
   if (me.ui !== "edit" || !me.may_write) {
-    const title = "Editing is disabled";
+    const reason =
+      me.ui === "edit"
+        ? "You do not have permission to write keys."
+        : "To allow it, start the member with --ui edit.";
+    const title = `Editing is disabled. ${reason}`;
     return html`<span class="button plain wide" title=${title}>${label}</span>`;
   }
   if (editMode.isEnabled) return html`<${EditCountdown} ...${editMode} />`;

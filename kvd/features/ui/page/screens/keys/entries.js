@@ -1,9 +1,14 @@
 // The table of a directory's children.
 
-import { keepCurrent, readListing, useChildDetails } from "../../data/keys.js";
-import { useQueries } from "../../data/query.js";
+import {
+  entrySource,
+  keepCurrent,
+  readListing,
+  useChildDetails,
+} from "../../data/keys.js";
+import { useQueries, useQuery } from "../../data/query.js";
 import { format } from "../../lib/format.js";
-import { CLIENT_URL, link, withSlash } from "../../lib/paths.js";
+import { CLIENT_URL, link, topOf, withSlash } from "../../lib/paths.js";
 import { html } from "../../lib/preact.js";
 import { Command } from "../../widgets/controls.js";
 import {
@@ -105,14 +110,25 @@ export function Entries({ directory, openPath }) {
     ${content}`;
 }
 
-/** How to create the first key. */
-export function EmptyStore({ root }) {
+function OtherStoreHint({ root, me }) {
+  const { data } = useQuery(me.read[root].length > 0 && entrySource(root, topOf(root)));
+  if (!data?.count) return null;
+  return html`
+    <p class="notice">
+      <span>The ${root} API has ${describeContents(data)}.</span>
+      <a href=${link.keys(root, topOf(root))}>Show the ${root} keys</a>
+    </p>`;
+}
+
+/** How to create the first key, and a link to the other key space if that has keys. */
+export function EmptyStore({ root, me }) {
   const command =
     root === "v3"
       ? `kvctl --endpoints ${CLIENT_URL} put /hello world`
       : `curl -X PUT ${CLIENT_URL}v2/keys/hello -d value=world`;
   return html`
     <div class="empty">
+      <${OtherStoreHint} root=${root === "v3" ? "v2" : "v3"} me=${me} />
       <h2>No keys yet</h2>
       <p>Create one with this command:</p>
       <${Command} text=${command} />

@@ -110,9 +110,11 @@ function NotFound({ entry: { root, path } }) {
     </div>`;
 }
 
-function EntryView({ entry, history, directory, canEdit, setMode }) {
+function EntryView({ entry, history, directory, me, canEdit, setMode }) {
   const { root, path, kind, count } = entry;
-  if (path === topOf(root) && !count) return html`<${EmptyStore} root=${root} />`;
+  if (path === topOf(root) && !count) {
+    return html`<${EmptyStore} root=${root} me=${me} />`;
+  }
   if (kind === "directory") {
     return html`<${Entries} directory=${directory} openPath=${path} />`;
   }
