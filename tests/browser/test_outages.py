@@ -89,6 +89,30 @@ def test_ui_reports_a_frozen_peer_and_the_loss_of_the_member_serving_the_ui(
     expect(strip).to_have_count(0)
 
 
+def test_remote_visitor_gets_no_link_to_a_loopback_url_or_a_socket(visit, members):
+    urls = ["http://127.0.0.1:1", "http://[::1]:1", "unix://kvd:1", "http://m4.test:1"]
+    others = [{"id": url, "name": url, "client_urls": [url]} for url in urls]
+    remote = "http://m1.test"
+    opened = visit(members[0].url)
+    opened.expected.append("ERR_")
+    page = opened.page
+    page.goto("about:blank")
+    opened.url = remote
+    opened.requests.clear()
+
+    def forward(route):
+        url = route.request.url.replace(remote, members[0].url)
+        route.fulfill(response=route.fetch(url=url))
+
+    page.route(f"{remote}/**", forward)
+    page.route("**/api/cluster*", lambda route: route.fulfill(json={"members": others}))
+    with page.expect_response("**/api/cluster*"):
+        opened.go()
+    page.route("**/api/status", lambda route: route.abort())
+    expect(page.locator(".gone-strip a")).to_have_text(urls[-1:])
+    page.unroute_all(behavior="ignoreErrors")
+
+
 def test_member_that_was_added_but_not_started_is_shown_as_never_started(
     visit, make_members
 ):

@@ -15,6 +15,8 @@ const HINTS = [
   ["?", "help"],
 ];
 
+const LOOPBACK_HOST = /^((.+\.)?localhost\.?|127(\.\d+){3}|0\.0\.0\.0|\[::1?\])$/;
+
 const FRESHNESS_TEXTS = {
   live: () => "Live",
   loading: () => "Loading…",
@@ -42,9 +44,19 @@ export function Footer({ me, isConnected }) {
     </footer>`;
 }
 
+/** For a remote visitor, a loopback URL would open something on their own machine. */
+function isBrowsable(url = "") {
+  if (!/^https?:/.test(url) || !URL.canParse(url)) return false;
+  return (
+    LOOPBACK_HOST.test(location.hostname) || !LOOPBACK_HOST.test(new URL(url).hostname)
+  );
+}
+
 function OtherMembers({ me, members }) {
   const links = members
-    .filter(({ id, client_urls: urls }) => id !== me.member_id && urls?.length)
+    .filter(
+      ({ id, client_urls: urls }) => id !== me.member_id && isBrowsable(urls?.[0]),
+    )
     .map(
       ({ name, client_urls: [url] }) =>
         html` <a href="${withSlash(url)}ui/${location.hash}">${name}</a>`,
