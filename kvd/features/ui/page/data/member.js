@@ -80,7 +80,11 @@ export const membersSource = {
   key: ["members"],
   lane: "detail",
   isOutdated: (_, ageMs) => ageMs >= MEMBERS_MS,
-  load: async (context) => (await readCluster({ from: memberTime() }, context)).members,
+  async load(context) {
+    // An empty time range leaves out the metrics.
+    const { members } = await readCluster({ from: session.status.time }, context);
+    return members;
+  },
 };
 
 /** Read the last `lengthMs`, but nothing before the cluster's known history starts. */

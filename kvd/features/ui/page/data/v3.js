@@ -200,7 +200,8 @@ function toChange({ type, kv, prev_kv: previous }) {
   return { ...change, action: "put", kind, after: snapshotOf(binary) };
 }
 
-async function* watch({ path, recursive, withPrevious }, cursor, context) {
+/** Yield the updates of one stream, and return whether a compaction has ended it. */
+async function* watchOnce({ path, recursive, withPrevious }, cursor, context) {
   const rangeOf = recursive ? prefixRange : keyRange;
   const parts = readableParts(rangeOf(binaryOf(path)));
   if (!parts.length) throw forbidden(path);
@@ -220,7 +221,7 @@ async function* watch({ path, recursive, withPrevious }, cursor, context) {
       const missedUntil = Number(compacted) - 1;
       yield { missedUntil };
       cursor.positions = cursor.positions.map((index) => Math.max(index, missedUntil));
-      return;
+      return true;
     }
     if (created) yield { isLive: true };
     if (events) {
@@ -228,6 +229,14 @@ async function* watch({ path, recursive, withPrevious }, cursor, context) {
       cursor.positions[id - 1] = Number(events.at(-1).kv.mod_revision);
     }
   }
+  return false;
+}
+
+async function* watch(target, cursor, context) {
+  let wasCompacted;
+  do {
+    wasCompacted = yield* watchOnce(target, cursor, context);
+  } while (wasCompacted);
 }
 
 /** The v3 implementation of the Store in keys.js. */

@@ -28,7 +28,8 @@ async function writeV2(method, path, params, body) {
     { method, params, body, headers: FORM },
     CONTEXT,
   );
-  response.close();
+  // A proxy's login page can also have status 200.
+  await response.json();
 }
 
 async function transact(compare, operation) {

@@ -4,6 +4,7 @@ import { encodeName } from "../lib/paths.js";
 import { html, useState, useTimer } from "../lib/preact.js";
 
 const COPIED_MS = 1500;
+const WRAPPED_CHARACTERS_MAX = 5000;
 
 /** A decorative icon from the sprite in index.html. */
 export const Icon = ({ name, class: className = "" }) => html`
@@ -58,9 +59,15 @@ function quoteWord(text) {
 export const shellQuote = (text) =>
   (text.startsWith("-") ? "-- " : "") + quoteWord(text);
 
-/** A shell command with a Copy button. Lines break before slashes and spaces. */
+/** Allow line breaks before slashes and spaces, unless that needs too many elements. */
+function withBreaks(text) {
+  if (text.length > WRAPPED_CHARACTERS_MAX) return text;
+  return text.split(/(?=[/ ])/).map((part) => html`${part}<wbr />`);
+}
+
+/** A shell command with a Copy button. */
 export const Command = ({ text }) => html`
   <code class="copy">
-    ${text.split(/(?=[/ ])/).map((part) => html`${part}<wbr />`)}
+    ${withBreaks(text)}
     <${CopyButton} text=${text} class="button plain" />
   </code>`;

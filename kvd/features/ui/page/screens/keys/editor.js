@@ -247,12 +247,16 @@ async function saveDraft(root, { draft, update, discard }) {
 /**
  * Return the Entry at a draft's path if it is known to differ from the draft's base.
  */
-function useChangedEntry(draft, openEntry) {
+function useChangedEntry(draft, openEntry, isSaving) {
   const isElsewhere = draft.path !== openEntry.path;
-  const needsCheck = isElsewhere && draft.isUnconfirmed;
-  const { data } = useQuery(needsCheck && entrySource(openEntry.root, draft.path));
+  const needsCheck = isElsewhere && (draft.isUnconfirmed || draft.base);
+  const { data } = useQuery(
+    needsCheck && !isSaving && entrySource(openEntry.root, draft.path),
+  );
   const current = isElsewhere ? data : openEntry;
-  return current && asBase(current)?.modified !== draft.base?.modified ? current : null;
+  // The watch can report the editor's own write before its response arrives.
+  if (!current || isSaving) return null;
+  return asBase(current)?.modified !== draft.base?.modified ? current : null;
 }
 
 /** The editor of a key's live `entry`. For any other Entry, it creates a key there. */
@@ -272,12 +276,11 @@ export function Editor({ entry, canEdit, onClose }) {
     if (outcome.state === "applied") showKey();
     else showForm(describeFailure(outcome, draft));
   });
-  const changed = useChangedEntry(draft, entry);
   const isSaving = write.state === "pending" || write.state === "applied";
   const { isUnconfirmed } = draft;
 
-  // The watch can report the editor's own write before its response arrives.
-  if (changed && !isSaving) {
+  const changed = useChangedEntry(draft, entry, isSaving);
+  if (changed) {
     if (isUnconfirmed && changed.binary === draftBinary(draft)) {
       return html`<${ValueArrived} onDone=${showKey} />`;
     }

@@ -71,7 +71,7 @@ export function DeleteForm({ entry, query, canEdit, onClose }) {
   const confirmation = html`
     <${Confirmation} expected=${confirmationOf(target)} onChange=${setTyped} />`;
   const deleteButton = html`
-    <button class="button danger" disabled=${isDeleting}>
+    <button class="button danger" disabled=${isDeleting || query.isRefreshing}>
       ${isDeleting ? "Deleting…" : "Delete"}
     </button>`;
   return html`
