@@ -20,7 +20,7 @@ declare -A used_by=(
     [nghttp]="HTTP/2 tests" [h2load]="HTTP/2 tests and bench"
     [strace]="tests of slow disks" [chromium]="tests of the web page"
     [haproxy]="tests behind proxies" [nginx]="tests behind proxies"
-    [node]="checks with pyright" [npm]="checks with pyright"
+    [node]="checks with pyright and Biome" [npm]="checks with pyright and Biome"
 )
 
 # Tests compare kvd with etcd 3.4. Debian 13 has a later version, whose responses
@@ -95,23 +95,27 @@ if ! has_newer && command -v apt-get > /dev/null; then
     download_newer < /dev/null 2>&1 | tail -n 5 >&2 || true
 fi
 
-# VS Code checks programs with pyright, which its makers publish only on npm.
-pyright=1.1.414
-has_pyright() {
-    [ "$(build/pyright/node_modules/.bin/pyright --version 2> /dev/null)" = "pyright $pyright" ]
-}
-if ! has_pyright && command -v npm > /dev/null; then
-    echo "downloading pyright $pyright to build/pyright ..."
-    mkdir -p build/pyright
-    npm install --prefix build/pyright --ignore-scripts --no-audit --no-fund --loglevel=error \
-        "pyright@$pyright" < /dev/null 2>&1 | tail -n 5 >&2 || true
-fi
-
 skipped=false
-if ! has_pyright; then
-    echo "pyright $pyright is missing in build/pyright: its check of the manual is skipped"
-    skipped=true
-fi
+
+# Usage: from_npm PROGRAM PACKAGE VERSION USE. Installs the program in build/PROGRAM.
+has_version() { [[ $("build/$1/node_modules/.bin/$1" --version 2> /dev/null) == *" $2" ]]; }
+from_npm() {
+    local program=$1 npm_package=$2 pinned=$3 use=$4
+    if ! has_version "$program" "$pinned" && command -v npm > /dev/null; then
+        echo "downloading $program $pinned to build/$program ..."
+        mkdir -p "build/$program"
+        npm install --prefix "build/$program" --ignore-scripts --no-audit --no-fund \
+            --loglevel=error "$npm_package@$pinned" < /dev/null 2>&1 | tail -n 5 >&2 || true
+    fi
+    if ! has_version "$program" "$pinned"; then
+        echo "$program $pinned is missing in build/$program: $use is skipped"
+        skipped=true
+    fi
+}
+# VS Code checks programs with pyright, which its makers publish only on npm.
+from_npm pyright pyright 1.1.414 "its check of the manual"
+from_npm biome @biomejs/biome 2.6.12 "its check of the web UI"
+
 if ! has_newer; then
     echo "etcd 3.5 is missing in $newer (Debian 13: etcd-server, etcd-client): its moves are skipped"
     skipped=true
