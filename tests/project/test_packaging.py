@@ -50,6 +50,14 @@ def test_wheel_built_from_sdist_has_the_same_files(source, wheel, tmp_path):
 
 
 @pytest.mark.slow
+def test_wheel_has_every_file_of_the_web_ui(wheel):
+    page = "kvd/features/ui/page/"
+    files = [path for path in (ROOT / page).rglob("*") if path.is_file()]
+    shipped = {name for name in names_in(wheel) if name.startswith(page)}
+    assert shipped == {str(path.relative_to(ROOT)) for path in files}
+
+
+@pytest.mark.slow
 def test_wheel_is_named_txkvd_with_the_current_version(wheel):
     assert wheel.name == f"txkvd-{kvd.__version__}-py3-none-any.whl"
 

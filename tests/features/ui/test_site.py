@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import re
 from functools import partial
 from types import SimpleNamespace
 
@@ -10,6 +11,7 @@ from twisted.internet.defer import Deferred, fail, maybeDeferred
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.features.ui.service import WebUi
+from kvd.features.ui.static_files import STATIC_DIRECTORY
 from tests.features.ui.page import UiPort
 from tests.support.admission import ticking_clock
 
@@ -68,6 +70,17 @@ def test_static_files_support_gzip_and_etags(page):
     for response in (plain, packed):
         again = page.get("/ui/", f"If-None-Match: {response['ETag']}\r\n")
         assert (again.status, again.body) == (304, b"")
+
+
+def test_scripts_in_all_directories_are_served_and_preloaded(page):
+    """Without preloading, each level of imports would add a round trip."""
+    scripts = re.findall(r'"([^"]+\.js)"', page.get("/ui/").body.decode())
+    paths = {STATIC_DIRECTORY / name for name in scripts}
+    assert paths == set(STATIC_DIRECTORY.rglob("*.js"))
+    for name in scripts:
+        response = page.get(f"/ui/{name}")
+        assert response["Content-Type"] == "text/javascript; charset=utf-8"
+        assert response.body == (STATIC_DIRECTORY / name).read_bytes()
 
 
 @pytest.mark.parametrize("name", ["none.js", "../site.py", "vendor", "api/none"])
