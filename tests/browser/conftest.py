@@ -10,10 +10,12 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator
+from contextlib import closing
 
 import pytest
 from playwright.sync_api import Browser, sync_playwright
 
+from tests.browser.link import Link
 from tests.browser.visit import Visit
 from tests.integration.conftest import require
 from tests.support.servers import (
@@ -86,3 +88,10 @@ def make_members(tmp_path_factory) -> Iterator[Callable[..., list[Server]]]:
 
     yield make
     kill_all(made)
+
+
+@pytest.fixture
+def link(member) -> Iterator[Link]:
+    """A link to the test module's member."""
+    with closing(Link(member.port)) as link:
+        yield link

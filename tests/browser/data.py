@@ -11,6 +11,7 @@ from urllib.parse import quote, urlencode
 from kvd.testing.servers import FORM
 from tests.support.polling import until
 from tests.support.servers import HOST, Server
+from tests.support.ttls import LONG_TTL
 
 RESPONSE_SECONDS = 30
 
@@ -70,3 +71,18 @@ def delete(server: Server, path: str) -> None:
     """Delete a key of v2, or a directory with all that is in it."""
     target = "/v2/keys" + quote(path, errors="surrogateescape")
     write(server, "DELETE", f"{target}?recursive=true")
+
+
+def delete_key(server: Server, api: str, path: str) -> None:
+    """Delete a key of the API ``v2`` or ``v3``."""
+    if api == "v2":
+        delete(server, path)
+    else:
+        write(server, "POST", "/v3/kv/deleterange", json.dumps({"key": _base64(path)}))
+
+
+def put_leased(server: Server, path: str, lease: int) -> None:
+    """Grant a long lease with this ID, and attach a new v3 key to it."""
+    write(server, "POST", "/v3/lease/grant", json.dumps({"ID": lease, "TTL": LONG_TTL}))
+    message = {"key": _base64(path), "value": _base64("leased"), "lease": lease}
+    write(server, "POST", "/v3/kv/put", json.dumps(message))

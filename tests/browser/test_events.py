@@ -8,12 +8,8 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.browser.data import delete, put, put_v3, write
+from tests.browser.visit import SET_TAB_HIDDEN
 from tests.support.ttls import LONG_TTL
-
-SET_TAB_HIDDEN = """(hidden) => {
-    Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
-    document.dispatchEvent(new Event("visibilitychange"));
-}"""
 
 
 @pytest.fixture(scope="module")

@@ -8,9 +8,10 @@ from base64 import b64encode
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import expect
 
 from tests.browser.data import delete, put, put_v3, set_key, write
+from tests.browser.visit import allow_changes
 from tests.support.polling import until
 from tests.support.ttls import LONG_TTL, Countdown
 
@@ -34,11 +35,6 @@ def open_key(visit, member):
         return opened, shown
 
     return open_key
-
-
-def allow_changes(page: Page) -> None:
-    page.get_by_role("button", name="Read-only").click()
-    page.get_by_role("button", name="Enable editing").click()
 
 
 def test_empty_cluster_shows_instructions_for_creating_the_first_key(

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.data import put_v3, write
+from tests.browser.data import put, put_v3, write
 from tests.support.servers import HOST
 
 KEYS = 100_000
@@ -112,6 +112,44 @@ def test_lock_holder_is_found_among_100000_keys(visit, member):
     page.get_by_role("button", name="Scan all keys").click()
     locks = page.get_by_role("region", name="Locks")
     expect(locks.get_by_role("cell")).to_contain_text(["z", "b1"])
+
+
+def test_v2_directory_reloads_only_up_to_5000_entries(visit, member):
+    write_evenly(member.port, [f"/wide/key-{number}" for number in range(5000)], 0)
+    opened = visit(member.url, "#/keys/wide")
+    shown = opened.page.locator("#keys article")
+    refresh = opened.page.get_by_role("button", name="Refresh")
+    expect(shown).to_contain_text("key-0")
+    expect(refresh).to_have_count(0)
+    put(member, "/wide/a", "live")
+    expect(shown).to_contain_text("5,001 entries")
+    expect(shown).to_contain_text(re.compile("Loaded .+ ago"))
+
+    listings = opened.count_requests("/v2/keys/wide")
+    put(member, "/wide/b", "on request")
+    expect(opened.page.locator(".freshness")).to_contain_text("old")
+    assert opened.count_requests("/v2/keys/wide") == listings
+    refresh.click()
+    expect(shown).to_contain_text("on request")
+
+    shown.get_by_role("link", name="b", exact=True).click()
+    expect(opened.page.locator(".tree .notice")).to_contain_text("/wide is too large")
+
+
+def test_only_the_visible_page_reloads_and_it_keeps_its_place(visit, member):
+    opened = visit(member.url, "#/v3/much/")
+    entries = opened.page.get_by_role("table", name="Entries")
+    for last in ("key-000199", "key-000399"):
+        expect(entries).to_contain_text("value")
+        opened.page.locator("article.node").evaluate("node => node.scrollTo(0, 1e9)")
+        expect(entries).to_contain_text(last)
+        expect(entries).not_to_contain_text("Loading")
+    opened.requests.clear()
+    put_v3(member, {"much/key-000398a": "inserted", "much/key-000400": "updated"})
+    expect(entries).to_contain_text(re.compile("inserted.*000399.*000400updated"))
+    first_page = {"key": "bXVjaC8=", "keys_only": True}.items()
+    bodies = [request.post_data_json or {} for request in opened.requests]
+    assert not any(first_page <= body.items() for body in bodies)
 
 
 def test_ui_counts_every_event_at_a_thousand_events_per_second(visit, member):

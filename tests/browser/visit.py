@@ -16,6 +16,11 @@ V3_READS = re.compile(
     r"/v3/(kv/range|watch|lease/(leases|timetolive)|auth/authenticate)$"
 )
 
+SET_TAB_HIDDEN = """(hidden) => {
+    Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
+    document.dispatchEvent(new Event("visibilitychange"));
+}"""
+
 expect.set_options(timeout=WAIT_MS)
 
 
@@ -73,6 +78,10 @@ class Visit:
             if request.method != "GET" and not V3_READS.search(request.url)
         ]
 
+    def count_requests(self, part: str) -> int:
+        """Count the requests whose URL contains a text."""
+        return sum(part in request.url for request in self.requests)
+
     def unexpected(self) -> list[str]:
         """Return the console errors that the test did not declare as expected."""
         return [
@@ -103,3 +112,20 @@ class Visit:
             self.page.screenshot(path=picture)
             print(f"picture of the page: {picture}")
         self._context.close()
+
+
+def keys_link(api: str, path: str) -> str:
+    """Return the URL fragment that opens a path of the API ``v2`` or ``v3``."""
+    return f"#/keys{path}" if api == "v2" else f"#/v3/{path}"
+
+
+def allow_changes(page: Page) -> None:
+    """Enable editing in the top bar."""
+    page.get_by_role("button", name="Read-only").click()
+    page.get_by_role("button", name="Enable editing").click()
+
+
+def wait_for_status_polls(page: Page, count: int = 4) -> None:
+    """Wait until the page has had the time to send a request that it should not."""
+    for _ in range(count):
+        page.wait_for_event("response", lambda response: "api/status" in response.url)

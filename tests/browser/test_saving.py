@@ -1,0 +1,143 @@
+"""Browser tests for what the editor says about slow, lost and conflicting writes."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.browser.data import delete_key, set_key
+from tests.browser.visit import allow_changes, keys_link, wait_for_status_polls
+
+WRITES = re.compile(r"/v3/kv/txn|/v2/keys/.*prev(Index|Exist)")
+UNKNOWN = "may or may not have been applied"
+
+pytestmark = pytest.mark.parametrize("api", ["v2", "v3"])
+
+
+@pytest.fixture(scope="module")
+def member(make_members):
+    return make_members(1, ui="edit")[0]
+
+
+@pytest.fixture
+def opened(member, link, visit, api):
+    """A visit to a key with the value "old", with editing enabled."""
+    set_key(member, api, "/dir/key", "old")
+    opened = visit(link.url, keys_link(api, "/dir/key"))
+    opened.may_write = True
+    opened.expected.append("ERR_|40[34]|412|502")
+    allow_changes(opened.page)
+    return opened
+
+
+@pytest.fixture
+def panel(opened):
+    return opened.page.locator("#keys article")
+
+
+def click(panel, *names):
+    for name in names:
+        panel.get_by_role("button", name=name, exact=True).first.click()
+
+
+def save(panel, text):
+    click(panel, "Edit")
+    panel.get_by_label("Value").fill(text)
+    click(panel, "Review", "Save")
+
+
+def apply_and_fail(route):
+    route.fetch()
+    route.fulfill(status=502)
+
+
+def test_saving_shows_progress_even_after_the_key_has_changed(opened, panel):
+    held = []
+    opened.page.route(WRITES, lambda route: held.append((route, route.fetch())))
+    save(panel, "mine")
+    expect(opened.page.locator(".facts")).to_contain_text("4 bytes")
+    expect(panel.get_by_role("button", name="Saving…")).to_be_disabled()
+    ((route, response),) = held
+    route.fulfill(response=response)
+    expect(panel.locator(".lines")).to_have_text("mine")
+
+
+def test_lost_response_is_not_blamed_on_another_client(link, panel, api):
+    """Chromium repeats the request by itself, and that copy's condition fails."""
+    link.lose_response_to = b"PUT " if api == "v2" else b"POST /v3/kv/txn"
+    save(panel, "mine")
+    expect(panel).to_contain_text("did not confirm your change, but the key now has")
+    click(panel, "Show the key")
+    expect(panel.locator(".lines")).to_have_text("mine")
+
+
+def test_bad_gateway_is_an_unknown_outcome_and_is_not_retried(
+    member, opened, panel, api
+):
+    opened.page.route(WRITES, lambda route: route.fulfill(status=502))
+    save(panel, "mine")
+    expect(panel).to_contain_text(UNKNOWN)
+    expect(panel.get_by_label("Value")).to_have_value("mine")
+    wait_for_status_polls(opened.page, 2)
+    assert len(opened.writes()) == 1
+    set_key(member, api, "/dir/key", "theirs")
+    expect(panel.locator("ins")).to_have_text(["theirs", "mine"])
+    expect(panel).to_contain_text(UNKNOWN)
+
+
+def test_denied_write_is_not_reported_as_unknown(opened, panel):
+    opened.page.route(WRITES, lambda route: route.fulfill(status=403))
+    save(panel, "mine")
+    expect(panel.get_by_role("alert")).to_have_text(
+        "The member returned HTTP status 403."
+    )
+
+
+def test_unconfirmed_creation_and_deletion_report_their_effect(opened, panel):
+    opened.page.route(WRITES, apply_and_fail)
+    panel.get_by_role("link", name="dir", exact=True).click()
+    click(panel, "New key")
+    panel.get_by_label("Path").fill("/dir/new")
+    click(panel, "Review", "Save", "Show the key")
+    expect(panel).to_contain_text("Empty value")
+    click(panel, "Delete", "Delete")
+    expect(panel).to_contain_text("did not confirm the deletion. This path no longer")
+
+
+def test_draft_of_a_missing_key_does_not_adopt_one_that_appears(
+    member, opened, panel, api
+):
+    delete_key(member, api, "/dir/key")
+    click(panel, "New key")
+    panel.get_by_label("Value").fill("mine")
+    opened.page.get_by_role("link", name="Clients").click()
+    expect(panel).to_have_count(0)
+    set_key(member, api, "/dir/key", "theirs")
+    opened.page.go_back()
+    click(panel, "Edit")
+    expect(panel).to_contain_text("Another client modified this key")
+    expect(panel.locator("ins")).to_have_text(["theirs", "mine"])
+
+
+def test_draft_survives_an_outage(link, opened, panel):
+    click(panel, "Edit")
+    panel.get_by_label("Value").fill("mine")
+    with link.outage():
+        expect(opened.page.locator(".freshness")).to_have_text("Disconnected")
+    expect(opened.page.locator(".freshness")).to_have_text("Live")
+    click(panel, "Review", "Save")
+    expect(panel.locator(".lines")).to_have_text("mine")
+
+
+def test_key_that_changes_behind_the_delete_form_needs_another_click(
+    member, opened, panel, api
+):
+    click(panel, "Delete")
+    set_key(member, api, "/dir/key", "theirs")
+    expect(opened.page.locator(".facts")).to_contain_text("6 bytes")
+    click(panel, "Delete")
+    expect(panel).to_contain_text("Another client modified this")
+    click(panel, "Delete")
+    expect(opened.page).to_have_url(re.compile("/dir/?$"))
