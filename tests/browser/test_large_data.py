@@ -115,7 +115,9 @@ def test_lock_holder_is_found_among_100000_keys(visit, member):
 
 
 def test_v2_directory_reloads_only_up_to_5000_entries(visit, member):
-    write_evenly(member.port, [f"/wide/key-{number}" for number in range(5000)], 0)
+    batches = [[f"/wide/key-{batch}-{n}" for n in range(100)] for batch in range(50)]
+    with ThreadPoolExecutor(len(batches)) as writers:
+        list(writers.map(lambda paths: write_evenly(member.port, paths, 0), batches))
     opened = visit(member.url, "#/keys/wide")
     shown = opened.page.locator("#keys article")
     refresh = opened.page.get_by_role("button", name="Refresh")

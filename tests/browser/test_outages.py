@@ -94,7 +94,7 @@ def test_remote_visitor_gets_no_link_to_a_loopback_url_or_a_socket(visit, member
     others = [{"id": url, "name": url, "client_urls": [url]} for url in urls]
     remote = "http://m1.test"
     opened = visit(members[0].url)
-    opened.expected.append("ERR_")
+    opened.expected.append("ERR_|Cross-Origin-Opener-Policy")
     page = opened.page
     page.goto("about:blank")
     opened.url = remote

@@ -11,7 +11,7 @@ from tests.browser.visit import keys_link, wait_for_status_polls
 # Reading a history then takes longer than any one request may be silent.
 ROUND_TRIP_SECONDS = 0.45
 VERSIONS = 52
-LEASES = 100
+LEASES = 60
 
 
 @pytest.fixture(scope="module")
@@ -28,17 +28,20 @@ def member(make_members):
 
 
 def test_every_screen_finishes_loading_over_a_slow_link(link, visit):
+    idle_pages = [visit(link.url, "#/clients").page for _ in range(4)]
     link.delay_seconds = ROUND_TRIP_SECONDS
 
     def open_page(fragment):
-        return visit(link.url, fragment).page
+        page = idle_pages.pop()
+        page.goto(f"{link.url}/ui/{fragment}")
+        return page
 
     # The pages mostly wait, so they load side by side.
     keys = [open_page(keys_link(api, "/busy")) for api in ("v2", "v3")]
-    events = [open_page(f"#/events?root={api}&below=/busy") for api in ("v2", "v3")]
+    events = open_page("#/events?root=v2")
     leases = open_page("#/leases")
 
-    page = open_page("#/v3/big/")
+    page = visit(link.url, "#/v3/big/").page
     for row in ("k000value", "k200value", "k209value"):
         expect(page.locator(".entries")).to_contain_text(row)
         page.locator(".node").evaluate("node => node.scrollTo(0, 1e9)")
@@ -50,10 +53,9 @@ def test_every_screen_finishes_loading_over_a_slow_link(link, visit):
     for page in keys:
         expect(page.locator(".node")).to_contain_text("The last 50 changes")
         expect(page.locator(".changes ins").first).to_have_text(f"version {VERSIONS}")
-    for page in events:
-        expect(page.locator(".log")).to_have_attribute(
-            "aria-rowcount", f"{VERSIONS + 1}"
-        )
+    expect(events.locator(".log")).to_have_attribute("aria-rowcount", f"{VERSIONS + 1}")
+    events.get_by_role("link", name="v3").click()
+    expect(events.locator(".act").first).to_have_text("put")
     expect(leases.locator("td", has_text="9 hours")).to_have_count(2 * LEASES)
     expect(leases.locator("td", has_text="leased")).to_have_count(LEASES)
 

@@ -3,8 +3,6 @@
 import { useLayoutEffect, useState } from "../lib/preact.js";
 import { isFinal } from "./http.js";
 import { stores } from "./keys.js";
-import { v2 } from "./v2.js";
-import { v3 } from "./v3.js";
 
 /**
  * @typedef {object} Change
