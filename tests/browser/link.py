@@ -15,6 +15,7 @@ class Link:
     """
     Relays TCP connections from :attr:`url` to a member's port.
 
+    :ivar port: the member's port for new connections.
     :ivar delay_seconds: how long each request is delayed.
     :ivar lose_response_to: the next request that starts with these bytes reaches the
         member, but its connection is closed instead of the response.
@@ -23,7 +24,7 @@ class Link:
     def __init__(self, port: int) -> None:
         self.delay_seconds = 0.0
         self.lose_response_to: bytes | None = None
-        self._port = port
+        self.port = port
         self._is_down = False
         self._clients: set[socket.socket] = set()
         self._listener = socket.create_server((HOST, 0))
@@ -52,7 +53,7 @@ class Link:
                 Thread(target=self._serve, args=(client,), daemon=True).start()
 
     def _serve(self, client: socket.socket) -> None:
-        address, is_lost = (HOST, self._port), Event()
+        address, is_lost = (HOST, self.port), Event()
         with client, suppress(OSError), socket.create_connection(address) as member:
             arguments = (client, member, is_lost)
             Thread(target=self._send_requests, args=arguments, daemon=True).start()

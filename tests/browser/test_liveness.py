@@ -231,3 +231,17 @@ def test_next_user_sees_neither_the_data_nor_the_draft_of_the_last(visit, make_m
     page.unroute("**/kv/range")
     page.get_by_role("button", name="Edit").click()
     expect(page.get_by_label("Value")).to_have_value("stored")
+
+
+def test_screen_starts_over_if_the_revision_goes_back(make_members, link, open_page):
+    (lost,), (restored,) = make_members(1), make_members(1)
+    put_v3(restored, {"sibling": "restored", "key": "restored"})
+    put_v3(lost, {"sibling": "lost", "key": "lost"})
+    put_v3(lost, {"key": "lost too"})
+    link.port = lost.port
+    page = open_page("#/v3/key")
+    expect(page.locator(".changes ins")).to_have_text(["lost too", "lost"])
+    with outage(link, page):
+        link.port = restored.port
+    expect(page.locator(".changes ins")).to_have_text(["restored"])
+    expect(page.get_by_role("tree")).to_contain_text("siblingrestored")

@@ -1,6 +1,6 @@
 // The application: the header, the current screen and the footer.
 
-import { membersSource, meSource, statusSource, viewerOf } from "./data/member.js";
+import { membersSource, meSource, scopeOf, statusSource } from "./data/member.js";
 import { useQuery } from "./data/query.js";
 import { navigate } from "./lib/paths.js";
 import { html, render, useEffect, useMemo, useState } from "./lib/preact.js";
@@ -48,7 +48,7 @@ function Main({ screen, prompt, route, me, canEdit }) {
   if (!me) return html`<main class="now"><${Waiting} /></main>`;
   return html`
     <${screen.component}
-      key=${viewerOf(me)}
+      key=${scopeOf(me)}
       route=${route}
       me=${me}
       canEdit=${canEdit}

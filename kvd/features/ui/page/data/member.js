@@ -8,6 +8,8 @@ import { credentials, session } from "./session.js";
 
 const STATUS_MS = 900; // The next tick of the query loop makes this a second.
 const STATUS_SILENCE_MS = 10_000;
+// Behind a load balancer, a single lower revision may come from a lagging member.
+const ROLLBACK_POLLS = 3;
 const CLIENTS_MS = 2000;
 const MEMBERS_MS = 60_000;
 const CHART_MS_MIN = 2000;
@@ -15,9 +17,27 @@ const CHART_MS_MAX = 30_000;
 const CHART_STEPS = 360;
 const CHART_SPAN_MS_MIN = 60_000;
 
-/** Return a string that changes whenever the user, or what the user can read, does. */
-export const viewerOf = (me) =>
-  JSON.stringify([me?.user, me?.roots, me?.read, me?.serving]);
+/** Detects that the store's history has been replaced, as by restoring a backup. */
+const rollbacks = {
+  count: 0,
+  highest: { index: 0, revision: 0 },
+  lowerPolls: 0,
+
+  /** Return whether this status confirms a new rollback. */
+  observe({ index, revision }) {
+    const isLower = index < this.highest.index || revision < this.highest.revision;
+    this.lowerPolls += 1;
+    if (isLower && this.lowerPolls < ROLLBACK_POLLS) return false;
+    this.highest = { index, revision };
+    this.lowerPolls = 0;
+    if (isLower) this.count += 1;
+    return isLower;
+  },
+};
+
+/** Return a string that changes with the user, the readable keys and each rollback. */
+export const scopeOf = (me) =>
+  JSON.stringify([me?.user, me?.roots, me?.read, me?.serving, rollbacks.count]);
 
 /** The source of the user's identity and permissions. It also updates `session`. */
 export const meSource = {
@@ -27,12 +47,11 @@ export const meSource = {
     ageMs >= STATUS_MS && me.access !== (session.status ?? me).access,
   async load(context) {
     const me = await requestPrivate("me", context);
-    const isSameViewer = viewerOf(me) === viewerOf(session.me);
+    const isSameScope = scopeOf(me) === scopeOf(session.me);
     session.me = me;
     setClock(me.time);
     // Users or roles have changed, so a denied request may succeed now.
-    if (isSameViewer)
-      refreshQueries((query) => query.error && query.lane !== "session");
+    if (isSameScope) refreshQueries((query) => query.error && query.lane !== "session");
     else discardQueries((query) => query.lane !== "session");
     return me;
   },
@@ -48,6 +67,9 @@ export const statusSource = {
       ...context,
       silenceMs: STATUS_SILENCE_MS,
     });
+    if (rollbacks.observe(session.status)) {
+      discardQueries((query) => query.lane !== "session");
+    }
     return session.status;
   },
 };

@@ -256,7 +256,11 @@ function useChangedEntry(draft, openEntry, isSaving) {
   const current = isElsewhere ? data : openEntry;
   // The watch can report the editor's own write before its response arrives.
   if (!current || isSaving) return null;
-  return asBase(current)?.modified !== draft.base?.modified ? current : null;
+  // After a rollback of the store, one revision can have another value.
+  const isSame =
+    asBase(current)?.modified === draft.base?.modified &&
+    current.binary === draft.base?.binary;
+  return isSame ? null : current;
 }
 
 /** The editor of a key's live `entry`. For any other Entry, it creates a key there. */
