@@ -198,6 +198,7 @@ def test_denied_request_is_repeated_only_on_request(visit, member, fragment, pat
     page.route(f"**/{path}", lambda route: route.fulfill(status=403))
     opened.go(fragment)
     expect(page.get_by_role("alert")).to_contain_text("403")
+    expect(page.locator(".freshness")).to_contain_text("failed")
     put_v3(member, {"moving": "on"})
     wait_for_status_polls(page)
     assert opened.count_requests(path) == 1
@@ -245,3 +246,18 @@ def test_screen_starts_over_if_the_revision_goes_back(make_members, link, open_p
         link.port = restored.port
     expect(page.locator(".changes ins")).to_have_text(["restored"])
     expect(page.get_by_role("tree")).to_contain_text("siblingrestored")
+
+
+def test_expensive_watch_pauses_and_resumes_without_a_gap(visit, make_members):
+    (member,) = make_members(1)
+    put_v3(member, {"heavy": ""})
+    page = visit(member.url, "#/events?root=v3").page
+    expect(page.locator(".act")).to_have_count(1)
+    page.evaluate("performance.now = () => 1e9")  # The budget no longer refills.
+    for _ in range(8):
+        put_v3(member, {"heavy": "x" * 1_000_000})
+    expect(page.locator("#events")).to_contain_text("Live updates stopped")
+    assert page.locator(".act").count() < 9
+    page.get_by_role("button", name="Keep watching").click()
+    revisions = [str(revision) for revision in range(10, 1, -1)]
+    expect(page.locator(".log span:has(+ .act)")).to_have_text(revisions)

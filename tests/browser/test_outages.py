@@ -54,6 +54,7 @@ def test_ui_shows_member_loss_quorum_loss_and_recovery(visit, members):
     expect(page.locator("main#keys")).to_contain_text("has no quorum")
     opened.go("#/v3/config")
     expect(page.locator("main#keys .lines")).to_have_text("also kept")
+    expect(page.locator(".freshness")).to_contain_text("No leader")
 
     for item in (leader, other):
         item.start()

@@ -113,7 +113,7 @@ const historySource = ({ path, modified, index }) => ({
  * Keep the Entry at a path current. Returns `{entry, query, history, readWithQuorum}`.
  *
  * `history` is `{changes, isComplete, error}`. v2 keeps no history of a key, so its
- * changes are those that the watch reports.
+ * changes are those of its `watch`. Without a live watch, the entry is polled.
  */
 export function useEntry(root, path) {
   const [, rerender] = useState();
@@ -154,6 +154,7 @@ export function useEntry(root, path) {
           changes: visit.changes,
           isComplete: watch.state === "live",
           error: watch.error,
+          watch,
         };
   const readWithQuorum = () => {
     visit.quorum = true;

@@ -8,7 +8,7 @@ import { useMemo, useState, useTimer } from "../lib/preact.js";
 import { callV3 } from "./gateway.js";
 import { ApiError } from "./http.js";
 import { isBehindStore, isTtlOutdated, RECHECK_MS } from "./keys.js";
-import { useQuery } from "./query.js";
+import { useQuery, useReportedStatus } from "./query.js";
 import { hasLostQuorum, session } from "./session.js";
 import { countKeys, prefixRange, readRange, scanKeys } from "./v3.js";
 import { useWatch } from "./watch.js";
@@ -248,6 +248,7 @@ export function useLeases(match) {
     },
   };
   const watch = useWatch(target, scan);
+  useReportedStatus(isComplete && watch);
   const mayList = session.me.read.v3.some(
     ([start, end]) => start <= "\0" && end === null,
   );
@@ -260,6 +261,7 @@ export function useLeases(match) {
     scan,
     found,
     isConfirmed,
+    watch,
     feeds: [scanQuery, watch, list],
     confirmScan: () => setConfirmed(true),
   };

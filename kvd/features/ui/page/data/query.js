@@ -36,6 +36,10 @@ const CPU_SHARE = 0.02;
 const CPU_MS_PER_REQUEST = 1;
 const BYTES_PER_CPU_MS = 10_000;
 
+/** Estimate the CPU time that some traffic has cost the member. */
+export const estimateCpuMs = ({ requests, bytes }) =>
+  requests * CPU_MS_PER_REQUEST + bytes / BYTES_PER_CPU_MS;
+
 // The browser's clock can be set back.
 const elapsedSince = (time) => Math.abs(Date.now() - time);
 
@@ -100,8 +104,7 @@ class Query {
   /** The square root of a reload's cost in milliseconds. See `startDueQueries`. */
   get weight() {
     if (this.lane === "session" || this.isManual) return 0;
-    const { requests, bytes } = this.#traffic;
-    return Math.sqrt(requests * CPU_MS_PER_REQUEST + bytes / BYTES_PER_CPU_MS);
+    return Math.sqrt(estimateCpuMs(this.#traffic));
   }
 
   /** Load the data again as soon as possible, whatever its state. */
@@ -301,18 +304,31 @@ export function discardQueries(predicate) {
   }
 }
 
+const watchStatuses = new Set();
+
+/** Include the status of a watch, if one is given, in `screenFreshness`. */
+export function useReportedStatus(status) {
+  useLayoutEffect(() => {
+    const reported = { ...status };
+    watchStatuses.add(reported);
+    return () => watchStatuses.delete(reported);
+  }, [status]);
+}
+
 /**
  * Summarize all that is on the screen. Old data was last current at the time `since`.
  *
  * @returns {{state: "failed" | "old" | "loading" | "live", since?: number}}
  */
 export function screenFreshness() {
-  const shown = [...queriesOfViews("shown")];
-  if (shown.some((query) => query.isRetrying)) return { state: "failed" };
-  const outdated = shown.filter((query) => query.state === "outdated");
-  const since = Math.min(Date.now(), ...outdated.map((query) => query.currentAt));
+  const feeds = [...queriesOfViews("shown"), ...watchStatuses];
+  const inState = (...states) => feeds.filter(({ state }) => states.includes(state));
+  // A screen that says "Permission denied" is up to date.
+  if (inState("failed").some(({ error }) => error.code !== "forbidden")) {
+    return { state: "failed" };
+  }
+  const times = inState("outdated", "paused").map((feed) => feed.currentAt);
+  const since = Math.min(Date.now(), ...times);
   if (elapsedSince(since) > OLD_MS) return { state: "old", since };
-  return {
-    state: shown.some((query) => query.state === "loading") ? "loading" : "live",
-  };
+  return { state: inState("loading", "connecting").length ? "loading" : "live" };
 }

@@ -3,6 +3,7 @@
 import { useLayoutEffect, useState } from "../lib/preact.js";
 import { isFinal } from "./http.js";
 import { stores } from "./keys.js";
+import { estimateCpuMs } from "./query.js";
 
 /**
  * @typedef {object} Change
@@ -22,7 +23,34 @@ const RECONNECT_AFTER_REJECTION_MS = 5000;
 const CONNECTING = { state: "connecting" };
 const LIVE = { state: "live" };
 
+// A watch may use this share of a core on the member, and exceed it by one burst.
+const CPU_SHARE = 0.025;
+const BURST_CPU_MS = 1500;
+const CPU_MS_PER_UPDATE = 0.1;
+
+/** A token bucket for the estimated cost of a watch. */
+class WatchBudget {
+  traffic = { requests: 0, bytes: 0 };
+  #leftMs = BURST_CPU_MS;
+  #chargedAt = performance.now();
+
+  get isExhausted() {
+    return this.#leftMs < 0;
+  }
+
+  /** Charge one update, and the traffic since the last one. */
+  chargeUpdate() {
+    const earnedMs = (performance.now() - this.#chargedAt) * CPU_SHARE;
+    const costMs = CPU_MS_PER_UPDATE + estimateCpuMs(this.traffic);
+    this.#leftMs = Math.min(BURST_CPU_MS, this.#leftMs + earnedMs) - costMs;
+    this.#chargedAt = performance.now();
+    Object.assign(this.traffic, { requests: 0, bytes: 0 });
+  }
+}
+
 class Watch {
+  /** Null once the user has chosen to watch at any cost. */
+  #budget = new WatchBudget();
   #target;
   #cursor;
   #onStatus;
@@ -37,6 +65,7 @@ class Watch {
 
   /** Reconnect, unless the tab is hidden: all tabs share six connections per host. */
   restart = () => {
+    if (this.#budget?.isExhausted) return;
     this.stop();
     this.#onStatus(CONNECTING);
     if (!document.hidden) this.#connect();
@@ -45,6 +74,15 @@ class Watch {
   stop() {
     clearTimeout(this.#timer);
     this.#connection?.abort();
+  }
+
+  #pause() {
+    const resume = () => {
+      this.#budget = null;
+      this.restart();
+    };
+    this.stop();
+    this.#onStatus({ state: "paused", currentAt: Date.now(), resume });
   }
 
   async #connect() {
@@ -66,9 +104,15 @@ class Watch {
 
   async #deliverUpdates(signal) {
     const { root, onChanges, onMissed } = this.#target;
-    const updates = stores[root].watch(this.#target, this.#cursor, { signal });
+    const context = { signal, traffic: this.#budget?.traffic };
+    const updates = stores[root].watch(this.#target, this.#cursor, context);
     for await (const { isLive, changes, missedUntil } of updates) {
       if (signal.aborted) return;
+      this.#budget?.chargeUpdate();
+      if (this.#budget?.isExhausted) {
+        this.#pause();
+        return;
+      }
       if (isLive) this.#onStatus(LIVE);
       else if (changes) onChanges(changes);
       else onMissed(missedUntil);
@@ -88,8 +132,9 @@ class Watch {
  * @param {(changes: Change[]) => void} target.onChanges
  * @param {(index: number) => void} target.onMissed The member has discarded the
  *   changes up to this index.
- * @returns {{state: "connecting" | "live" | "failed"}} A failed watch also has `error`,
- *   `isRetrying` and `refresh`, like a failed query.
+ * @returns {{state: "connecting" | "live" | "failed" | "paused"}} A failed watch has
+ *   `error`, `isRetrying` and `refresh`, like a query. One that has exceeded its budget
+ *   is paused, and has `currentAt` and `resume`.
  */
 export function useWatch(target, identity) {
   const [status, setStatus] = useState(CONNECTING);

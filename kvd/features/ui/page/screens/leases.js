@@ -6,7 +6,7 @@ import { format } from "../lib/format.js";
 import { link } from "../lib/paths.js";
 import { html, useState } from "../lib/preact.js";
 import { Button } from "../widgets/controls.js";
-import { Failure, Pending, Ttl, Waiting } from "../widgets/status.js";
+import { Failure, Pending, Ttl, Waiting, WatchNotice } from "../widgets/status.js";
 import { Table } from "../widgets/table.js";
 
 const ROWS_MAX = 100;
@@ -111,9 +111,9 @@ function ScanProgress({ scan, isConfirmed, confirmScan }) {
 }
 
 function Results({ match }) {
-  const { found, feeds, ...progress } = useLeases(match);
+  const { found, watch, feeds, ...progress } = useLeases(match);
   const content = found
-    ? html`<${Tables} ...${found} />`
+    ? html`<${WatchNotice} watch=${watch} /><${Tables} ...${found} />`
     : html`<${ScanProgress} ...${progress} />`;
   return html`<${Failure} feeds=${feeds} />${content}`;
 }

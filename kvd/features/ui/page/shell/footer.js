@@ -1,7 +1,7 @@
 // The footer, which says how current the screen is, and the banner for an outage.
 
 import { screenFreshness } from "../data/query.js";
-import { storeIndex } from "../data/session.js";
+import { hasLostQuorum, storeIndex } from "../data/session.js";
 import { capitalize, format } from "../lib/format.js";
 import { INDEX_TERMS, withSlash } from "../lib/paths.js";
 import { html, useNow, useState } from "../lib/preact.js";
@@ -21,18 +21,24 @@ const FRESHNESS_TEXTS = {
   live: () => "Live",
   loading: () => "Loading…",
   old: (since) => `Some data is ${format.age(since)} old`,
-  failed: () => "Some data failed to load. Retrying…",
+  failed: () => "Some data failed to load",
+  leaderless: () => "No leader, so the data may be old",
   disconnected: () => "Disconnected",
 };
 
 const renderHint = ([keys, description]) =>
   html`<span><${KeyCaps} keys=${keys} />${description}</span>`;
 
+function overallFreshness(isConnected) {
+  if (!isConnected) return { state: "disconnected" };
+  return hasLostQuorum() ? { state: "leaderless" } : screenFreshness();
+}
+
 /** The footer. It is empty until `me` is known. */
 export function Footer({ me, isConnected }) {
   useNow();
   if (!me) return html`<footer class="foot" />`;
-  const { state, since } = isConnected ? screenFreshness() : { state: "disconnected" };
+  const { state, since } = overallFreshness(isConnected);
   const proxy = me.proxy_address && ` through a proxy at ${me.proxy_address}`;
   const indexTerm = capitalize(INDEX_TERMS[me.default_api]);
   return html`

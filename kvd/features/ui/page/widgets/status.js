@@ -58,6 +58,23 @@ export function ManualRefresh({ query, subject }) {
     </p>`;
 }
 
+/** A notice for a watch that is still connecting, or that has exceeded its budget. */
+export function WatchNotice({ watch }) {
+  useNow();
+  if (watch.state === "connecting") {
+    return html`<p class="catching-up dim">Loading changes…</p>`;
+  }
+  if (watch.state !== "paused") return null;
+  return html`
+    <p class="notice">
+      <span>
+        Live updates stopped ${format.age(watch.currentAt)} ago,
+        because following this many changes slows the member down.
+      </span>
+      <${Button} onClick=${watch.resume}>Keep watching<//>
+    </p>`;
+}
+
 /** The paths that the user may read. `linkTo` returns the link for a path. */
 export function ReadablePaths({ root, linkTo }) {
   const user = session.me.user || "The guest user";

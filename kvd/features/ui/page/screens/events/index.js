@@ -1,5 +1,6 @@
 // The Events screen: recent key changes, followed by live ones.
 
+import { useReportedStatus } from "../../data/query.js";
 import { storeIndex } from "../../data/session.js";
 import { REPLAYED, useWatch } from "../../data/watch.js";
 import { format, memberTime } from "../../lib/format.js";
@@ -14,7 +15,7 @@ import {
 } from "../../lib/preact.js";
 import { Button, Icon } from "../../widgets/controls.js";
 import { useShortcuts } from "../../widgets/keyboard.js";
-import { Failure, ReadablePaths } from "../../widgets/status.js";
+import { Failure, ReadablePaths, WatchNotice } from "../../widgets/status.js";
 import { EventFilters, filterLink, readFilter } from "./filters.js";
 import { ChangeList, scrollToRow } from "./list.js";
 import { EventRate, EventsSidebar, RateChart } from "./summary.js";
@@ -96,7 +97,9 @@ function useEventLog(filter, replayed) {
       renderTimer.start();
     },
   };
-  return { log, watch: useWatch(target, log) };
+  const watch = useWatch(target, log);
+  useReportedStatus(!log.isFinished && watch);
+  return { log, watch };
 }
 
 /** Return the snapshot to show. While frozen, only a new or an empty list changes. */
@@ -181,8 +184,8 @@ function WatchStatus({ root, log, watch }) {
       </div>`;
   }
   if (watch.error) return html`<${Failure} feeds=${[watch]} />`;
-  if (watch.state === "connecting" && !log.isFinished) {
-    return html`<p class="catching-up dim">Loading changes…</p>`;
+  if (watch.state !== "live" && !log.isFinished) {
+    return html`<${WatchNotice} watch=${watch} />`;
   }
   if (log.snapshot.total) return null;
   return html`

@@ -8,6 +8,7 @@ import { diffValues, isJson } from "../../lib/lines.js";
 import { nameOf } from "../../lib/paths.js";
 import { html, useMemo, useRef, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
+import { WatchNotice } from "../../widgets/status.js";
 import { Diff, describeValue, HexDump, Value, VIEWS } from "../../widgets/value.js";
 
 const PREVIEW_BYTES = 256;
@@ -120,7 +121,8 @@ function HistoryItem({ change, onRestore }) {
     </li>`;
 }
 
-function describeHistory(root, { changes, isComplete, error }) {
+function describeHistory(root, { changes, isComplete, error, watch }) {
+  if (watch?.state === "paused") return "Not current";
   if (error) return `Could not be loaded. ${error.message}`;
   if (!isComplete) return "Loading…";
   if (changes.length === HISTORY_MAX) return `The last ${HISTORY_MAX} changes`;
@@ -132,6 +134,7 @@ export function KeyHistory({ entry, history, onRestore }) {
   const hasNeverExisted =
     entry.kind === "missing" && history.isComplete && !history.changes.length;
   if (hasNeverExisted) return null;
+  const isPaused = history.watch?.state === "paused";
   const renderChange = (change) => html`
     <${HistoryItem}
       key=${change.index}
@@ -140,5 +143,6 @@ export function KeyHistory({ entry, history, onRestore }) {
     />`;
   return html`
     <${Heading} title="History" note=${describeHistory(entry.root, history)} />
+    ${isPaused && html`<${WatchNotice} watch=${history.watch} />`}
     <ol class="changes">${history.changes.map(renderChange)}</ol>`;
 }
