@@ -114,6 +114,17 @@ def test_lock_holder_is_found_among_100000_keys(visit, member):
     expect(locks.get_by_role("cell")).to_contain_text(["z", "b1"])
 
 
+def test_search_asks_before_it_reads_more_than_100000_names(visit, member):
+    put_v3(member, {"zebra": "last"})
+    page = visit(member.url, "#/v3/zebra").page
+    page.get_by_role("combobox").fill("ebr")
+    expect(page.get_by_role("status")).to_contain_text(
+        "No matches in the first 100,000"
+    )
+    page.get_by_role("button", name="Search all names").click()
+    expect(page.get_by_role("option", name="zebra")).to_be_visible()
+
+
 def test_v2_directory_reloads_only_up_to_5000_entries(visit, member):
     batches = [[f"/wide/key-{batch}-{n}" for n in range(100)] for batch in range(50)]
     with ThreadPoolExecutor(len(batches)) as writers:

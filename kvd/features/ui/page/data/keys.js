@@ -1,12 +1,12 @@
 // The sources of keys, directories and names, for both key spaces.
 
-import { previewOf } from "../lib/bytes.js";
+import { binaryOf, previewOf } from "../lib/bytes.js";
 import { clamp } from "../lib/format.js";
 import { nameContains } from "../lib/paths.js";
 import { useQuery } from "./query.js";
 import { storeIndex } from "./session.js";
 import { v2 } from "./v2.js";
-import { countKeys, listPage, readKey, v3 } from "./v3.js";
+import { countKeys, keyRange, listPage, readKey, scanKeys, v3 } from "./v3.js";
 
 /**
  * @typedef {object} Store
@@ -184,3 +184,15 @@ export function namesSource(root, wantsMore) {
     },
   };
 }
+
+/**
+ * Return the source of `{exists}`, which is whether a readable v3 key has this path.
+ */
+export const existenceSource = (path) => ({
+  key: ["v3", "exists", path],
+  isOutdated: isBehindStore("v3"),
+  async load(context) {
+    const { kvs, index } = await scanKeys(keyRange(binaryOf(path)), context);
+    return { exists: kvs.length > 0, index };
+  },
+});

@@ -22,7 +22,8 @@ export function prefixRange(prefix) {
   return [prefix, prefix.slice(0, last) + nextByte];
 }
 
-const keyRange = (key) => [key, `${key}\0`];
+/** Return the range of a single key. */
+export const keyRange = (key) => [key, `${key}\0`];
 
 /** Return the fields that name a range in a request. */
 export const rangeFields = ([start, end]) => ({

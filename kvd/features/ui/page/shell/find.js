@@ -1,7 +1,7 @@
 // The search field in the header. It opens a path directly, and searches for other
 // text.
 
-import { namesSource } from "../data/keys.js";
+import { existenceSource, namesSource } from "../data/keys.js";
 import { useQuery } from "../data/query.js";
 import { format } from "../lib/format.js";
 import { link, nameContains, navigate } from "../lib/paths.js";
@@ -13,7 +13,7 @@ import {
   useState,
   useTimer,
 } from "../lib/preact.js";
-import { Icon } from "../widgets/controls.js";
+import { Button, Icon } from "../widgets/controls.js";
 import { keyHandler, useShortcuts } from "../widgets/keyboard.js";
 import { ManualRefresh } from "../widgets/status.js";
 
@@ -21,6 +21,7 @@ const TYPING_MS = 250;
 const SEARCH_CHARACTERS_MIN = 2;
 const HITS_SHOWN = 12;
 const HITS_MAX = 200;
+const UNCONFIRMED_NAMES_MAX = 100_000;
 const NAMES_MAX = 2_000_000;
 
 /**
@@ -38,19 +39,32 @@ function createMatcher(text) {
   return ({ batches }) => batches.flatMap(searchBatch).slice(0, HITS_MAX);
 }
 
-/** Search the names of a store once typing pauses: `{query, hits, isFinished}`. */
+/**
+ * Search the names of a store once typing pauses: `{query, hits, isKey, isFinished}`.
+ *
+ * It stops early if the text is a key or the store is large, and then has `searchAll`.
+ */
 function useSearch(root, typed) {
   const [text, setText] = useState("");
   const typingTimer = useTimer(() => setText(typed), TYPING_MS);
   useLayoutEffect(typingTimer.restart, [typed]);
   const findHits = useMemo(() => createMatcher(text), [text]);
-  const wantsMore = (names) =>
-    names.count < NAMES_MAX && findHits(names).length < HITS_MAX;
   const isActive = Math.min(text.length, typed.length) >= SEARCH_CHARACTERS_MIN;
+  const isKey = useQuery(isActive && root === "v3" && existenceSource(text)).data
+    ?.exists;
+  const [confirmedText, setConfirmedText] = useState(null);
+  const canContinue = (names) =>
+    names.next !== null && names.count < NAMES_MAX && findHits(names).length < HITS_MAX;
+  const isCheap = (names) => !isKey && names.count < UNCONFIRMED_NAMES_MAX;
+  const wantsMore = (names) =>
+    canContinue(names) && (isCheap(names) || confirmedText === text);
   const query = useQuery(isActive && namesSource(root, wantsMore));
   if (!isActive || text !== typed) return { hits: [], isFinished: false };
   const hits = query.data ? findHits(query.data) : [];
-  return { query, hits, isFinished: query.state !== "loading" };
+  const isFinished = query.state !== "loading";
+  const hasStopped = isFinished && query.data && canContinue(query.data);
+  const searchAll = hasStopped && (() => setConfirmedText(text));
+  return { query, hits, isKey, isFinished, searchAll };
 }
 
 function describeSearch({ query, hits, isFinished }) {
@@ -69,13 +83,13 @@ function describeSearch({ query, hits, isFinished }) {
  * That is the only match, if there is just one. `best` is null until the search can
  * tell.
  */
-function suggest(root, text, { hits, isFinished }) {
+function suggest(root, text, { hits, isKey, isFinished, searchAll }) {
   const isPath = text.startsWith("/") || (root === "v3" && text !== "");
   const others = hits.filter((path) => path !== text).slice(0, HITS_SHOWN);
   const choices = isPath ? [text, ...others] : others;
   const isLiteral =
     text.length < SEARCH_CHARACTERS_MIN || text.endsWith("/") || hits.includes(text);
-  if (isLiteral || hits.length > 1) return { choices, best: 0 };
+  if (isLiteral || isKey || searchAll || hits.length > 1) return { choices, best: 0 };
   return { choices, best: isFinished ? Math.max(0, choices.length - 1) : null };
 }
 
@@ -90,10 +104,13 @@ function Suggestions({ isOpen, text, search, choices, selected, onChoose }) {
     >
       ${path === text && html`<span class="dim">Open </span>`}${path}
     </li>`;
+  const searchAllButton = html`
+    <p><${Button} onClick=${search.searchAll}>Search all names<//></p>`;
   const summary =
     search.query &&
     html`
       <p class="dim" role="status">${describeSearch(search)}</p>
+      ${search.searchAll && searchAllButton}
       <${ManualRefresh} query=${search.query} subject="This search" />`;
   const keepFocus = (event) => event.preventDefault();
   return html`
