@@ -80,7 +80,10 @@ def test_bad_gateway_is_an_unknown_outcome_and_is_not_retried(
     save(panel, "mine")
     expect(panel).to_contain_text(UNKNOWN)
     expect(panel.get_by_label("Value")).to_have_value("mine")
+    opened.page.get_by_role("link", name="Clients").click()
     wait_for_status_polls(opened.page, 2)
+    opened.page.go_back()
+    expect(panel).to_contain_text(UNKNOWN)
     assert len(opened.writes()) == 1
     set_key(member, api, "/dir/key", "theirs")
     expect(panel.locator("ins")).to_have_text(["theirs", "mine"])
@@ -116,7 +119,6 @@ def test_draft_of_a_missing_key_does_not_adopt_one_that_appears(
     expect(panel).to_have_count(0)
     set_key(member, api, "/dir/key", "theirs")
     opened.page.go_back()
-    click(panel, "Edit")
     expect(panel).to_contain_text("Another client modified this key")
     expect(panel.locator("ins")).to_have_text(["theirs", "mine"])
 
@@ -141,3 +143,12 @@ def test_key_that_changes_behind_the_delete_form_needs_another_click(
     expect(panel).to_contain_text("Another client modified this")
     click(panel, "Delete")
     expect(opened.page).to_have_url(re.compile("/dir/?$"))
+
+
+def test_existing_key_with_the_same_value_is_not_taken_for_the_new_one(panel):
+    panel.get_by_role("link", name="dir", exact=True).click()
+    click(panel, "New key")
+    panel.get_by_label("Path").fill("/dir/key")
+    panel.get_by_label("Value").fill("old")
+    click(panel, "Review", "Save")
+    expect(panel.get_by_role("alert")).to_have_text("This key already exists.")

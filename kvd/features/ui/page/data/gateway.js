@@ -1,6 +1,6 @@
 // Calls to the v3 API through the JSON gateway, with the user's token.
 
-import { ApiError, HEARTBEATS, requestPublic } from "./http.js";
+import { ApiError, HEARTBEATS, isFinal, requestPublic } from "./http.js";
 import { basicAuthorization, credentials, promptSignIn, session } from "./session.js";
 
 const WATCH_BYTES_MAX = 128 << 10;
@@ -47,6 +47,11 @@ async function logIn({ user, password }) {
     const { token } = await response.json();
     if (credentials.get()?.user === user) credentials.set({ user, password, token });
     return token;
+  } catch (error) {
+    // The request that needed the token has not been sent.
+    throw isFinal(error)
+      ? error
+      : new ApiError(error.status, "not-sent", error.message);
   } finally {
     pendingLogins.delete(user);
   }

@@ -142,7 +142,7 @@ export async function requestPublic(path, init, context) {
   if (!session.me.serving) {
     const message =
       "This member cannot serve keys until the cluster has elected a leader.";
-    throw new ApiError(503, "unavailable", message);
+    throw new ApiError(503, "not-sent", message);
   }
   return new Exchange(context).send(`../${path}`, init);
 }

@@ -1,7 +1,8 @@
-// Writes to the v2 and v3 stores. They are conditional, so that a concurrent change is
-// reported instead of overwritten, and they are never retried.
+// Writes to the v2 and v3 stores. They are never retried. All but the deletion of a v2
+// directory are conditional, so a concurrent change is reported and not overwritten.
 
 import { binaryOf, hexOf } from "../lib/bytes.js";
+import { parentOf } from "../lib/paths.js";
 import { useLayoutEffect, useState } from "../lib/preact.js";
 import { callV3 } from "./gateway.js";
 import { ApiError, isFinal } from "./http.js";
@@ -107,7 +108,9 @@ function outcomeOf({ status, code, message }) {
  */
 async function settle({ root, path }, request, hasEffect) {
   const outcome = await request.then(() => ({ state: "applied" }), outcomeOf);
-  refreshQueries((query) => query.source.key[0] === root && !query.isManual);
+  const isAffected = (query) =>
+    !query.isManual || query.data.path === parentOf(root, path);
+  refreshQueries((query) => query.source.key[0] === root && isAffected(query));
   if (outcome.state !== "conflict") return outcome;
   try {
     const entry = await stores[root].readEntry(path, {}, {});
@@ -118,16 +121,25 @@ async function settle({ root, path }, request, hasEffect) {
   }
 }
 
+/** Return whether an Entry looks like the result of a `write` of `saveKey`. */
+export function isResultOf(entry, { binary, base, ttl, sentAfter }) {
+  if (entry.binary !== binary || entry.modified <= sentAfter) return false;
+  if (ttl === null) return true;
+  if (entry.lease) return ttl > 0 && entry.lease !== base?.lease;
+  return entry.countdown ? entry.countdown.ttl <= ttl : ttl === 0;
+}
+
 /**
  * Write a key if it is unchanged, and return the Outcome.
  *
  * @param {object} write Has the `root`, the `path` and the `binary` value.
  * @param {Entry | null} write.base The key as the user saw it, or null to create it.
  * @param {number | null} write.ttl In seconds. 0 removes the TTL, and null keeps it.
+ * @param {number} write.sentAfter The store's index before the first attempt.
  */
 export function saveKey(write) {
   const put = write.root === "v2" ? putV2 : putV3;
-  return settle(write, put(write), ({ binary }) => binary === write.binary);
+  return settle(write, put(write), (entry) => isResultOf(entry, write));
 }
 
 /** Delete an Entry if it is unchanged (or a v2 directory), and return the Outcome. */

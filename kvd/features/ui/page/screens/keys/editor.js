@@ -2,8 +2,8 @@
 
 import { entrySource } from "../../data/keys.js";
 import { useQuery } from "../../data/query.js";
-import { perUser } from "../../data/session.js";
-import { saveKey, useWrite } from "../../data/writes.js";
+import { perUser, session, storeIndex } from "../../data/session.js";
+import { isResultOf, saveKey, useWrite } from "../../data/writes.js";
 import { binaryOf, readBinaryFile } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
 import { isJson, parsesAsJson } from "../../lib/lines.js";
@@ -23,6 +23,7 @@ import { placeId } from "./tree-model.js";
  * @property {{name: string, binary: string}} [file] The value instead of `text`.
  * @property {string} ttl Seconds as typed. Empty keeps the TTL.
  * @property {boolean} [isUnconfirmed] Whether an attempt to save it may have succeeded.
+ * @property {number} [sentAfter] The store's index before that attempt.
  */
 
 // The drafts by the place at which they were started, so that they survive navigation.
@@ -52,6 +53,15 @@ export function startDraft(entry, text) {
   drafts().set(placeId(entry), createDraft(entry, text));
 }
 
+/**
+ * Return whether an edit that was started at this place is neither saved nor canceled.
+ */
+export const hasDraft = (place) => drafts().has(placeId(place));
+
+addEventListener("beforeunload", (event) => {
+  if (session.me && drafts().size > 0) event.preventDefault();
+});
+
 function useDraft(entry) {
   const kept = drafts();
   const id = placeId(entry);
@@ -70,7 +80,14 @@ function storedText({ base, text }) {
   return usesCrlf ? text.replace(/\r?\n/g, "\r\n") : text;
 }
 
-const draftBinary = (draft) => draft.file?.binary ?? binaryOf(storedText(draft));
+const toWrite = (root, draft) => ({
+  root,
+  path: draft.path,
+  base: draft.base,
+  binary: draft.file?.binary ?? binaryOf(storedText(draft)),
+  ttl: draft.ttl === "" ? null : Number(draft.ttl),
+  sentAfter: draft.isUnconfirmed ? draft.sentAfter : storeIndex(root),
+});
 
 function isKeyPath(root, path) {
   if (path === "" || path.endsWith("/")) return false;
@@ -195,7 +212,7 @@ function describeConflict(draft, theirs) {
 }
 
 /** The choice between a draft and `theirs`, the key as it is now, or null. */
-function Conflict({ draft, theirs, onResolve }) {
+function Conflict({ draft, theirs, onResolve, onCancel }) {
   const column = (title, text) => html`
     <section>
       <h3>${title}</h3>
@@ -213,6 +230,7 @@ function Conflict({ draft, theirs, onResolve }) {
       <p class="tools">
         <${Button} onClick=${keepMine}>Keep mine<//>
         ${theirs && html`<${Button} onClick=${takeTheirs}>Use theirs<//>`}
+        <${Button} onClick=${onCancel}>Cancel<//>
       </p>
     </div>`;
 }
@@ -233,11 +251,9 @@ function describeFailure({ state, message }, draft) {
 
 /** Save a draft, and record the Outcome in it, even if the user leaves meanwhile. */
 async function saveDraft(root, { draft, update, discard }) {
-  const { path, base } = draft;
-  const binary = draftBinary(draft);
-  const ttl = draft.ttl === "" ? null : Number(draft.ttl);
-  update({ isUnconfirmed: true });
-  const outcome = await saveKey({ root, path, base, binary, ttl });
+  const write = toWrite(root, draft);
+  update({ isUnconfirmed: true, sentAfter: write.sentAfter });
+  const outcome = await saveKey(write);
   if (outcome.state === "applied") discard();
   // An earlier attempt stays unconfirmed, although this one has certainly failed.
   else if (outcome.state !== "unknown") update({ isUnconfirmed: draft.isUnconfirmed });
@@ -285,7 +301,7 @@ export function Editor({ entry, canEdit, onClose }) {
 
   const changed = useChangedEntry(draft, entry, isSaving);
   if (changed) {
-    if (isUnconfirmed && changed.binary === draftBinary(draft)) {
+    if (isUnconfirmed && isResultOf(changed, toWrite(entry.root, draft))) {
       return html`<${ValueArrived} onDone=${showKey} />`;
     }
     const resolve = (fields) => {
@@ -293,7 +309,12 @@ export function Editor({ entry, canEdit, onClose }) {
       showForm();
     };
     return html`
-      <${Conflict} draft=${draft} theirs=${asBase(changed)} onResolve=${resolve} />`;
+      <${Conflict}
+        draft=${draft}
+        theirs=${asBase(changed)}
+        onResolve=${resolve}
+        onCancel=${close}
+      />`;
   }
   if (step.name === "review") {
     return html`

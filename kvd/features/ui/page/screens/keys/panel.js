@@ -15,7 +15,7 @@ import { Button, ChoiceLink, CopyButton, copyText } from "../../widgets/controls
 import { useShortcuts } from "../../widgets/keyboard.js";
 import { Failure, ReadablePaths, Waiting } from "../../widgets/status.js";
 import { KeyHistory, KeyValue } from "./content.js";
-import { Editor, startDraft } from "./editor.js";
+import { Editor, hasDraft, startDraft } from "./editor.js";
 import { describeContents, EmptyStore, Entries } from "./entries.js";
 import { DeleteForm } from "./remove.js";
 
@@ -43,13 +43,15 @@ function EditButtons({ entry: { root, path, kind }, setMode }) {
     ${kind !== "missing" && path !== topOf(root) && button("delete", "Delete")}`;
 }
 
-function Tools({ root, path, text, children }) {
+function Tools({ root, path, text, mode, children }) {
   const eventsLink = link.events({ root: root === "v3" && root, below: path });
-  useShortcuts({
+  const actions = {
     u: () => navigate(link.keys(root, parentOf(root, path))),
     w: () => navigate(eventsLink),
     y: () => copyText(path),
-  });
+  };
+  // A conflict can replace the form while the user is still typing.
+  useShortcuts(mode === "view" ? actions : {});
   return html`
     <div class="tools">
       ${children}
@@ -135,7 +137,7 @@ const MODES = { view: EntryView, edit: Editor, delete: DeleteForm };
 /** The panel for a path. `entry`, `query` and `history` come from `useEntry`. */
 export function Panel(props) {
   const { root, path, entry, query, me, canEdit } = props;
-  const [mode, setMode] = useState("view");
+  const [mode, setMode] = useState(hasDraft({ root, path }) ? "edit" : "view");
   const hasButtons = entry && canEdit && mode === "view";
   const content = html`
     <${MODES[mode]} ...${props} setMode=${setMode} onClose=${() => setMode("view")} />`;
@@ -143,7 +145,7 @@ export function Panel(props) {
     <article class="node scroll">
       <header class="path">
         <${Breadcrumbs} root=${root} path=${path} />
-        <${Tools} root=${root} path=${path} text=${entry?.text}>
+        <${Tools} root=${root} path=${path} text=${entry?.text} mode=${mode}>
           ${hasButtons && html`<${EditButtons} entry=${entry} setMode=${setMode} />`}
         <//>
       </header>

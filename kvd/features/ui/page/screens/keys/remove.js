@@ -1,7 +1,7 @@
 // The form that deletes a key or a directory.
 
 import { deleteEntry, useWrite } from "../../data/writes.js";
-import { link, nameOf, navigate, parentOf } from "../../lib/paths.js";
+import { encodeName, link, nameOf, navigate, parentOf } from "../../lib/paths.js";
 import { html, useLayoutEffect, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
 import { ManualRefresh } from "../../widgets/status.js";
@@ -17,11 +17,15 @@ function describeScope(entry) {
 function describeWrite({ state, message }) {
   if (state === "unknown") return `${OUTCOME_UNKNOWN} ${message}`;
   if (state !== "conflict") return message;
-  return "Another client modified this. Review the change before deleting.";
+  return "Another client modified this. Cancel to see the change, or delete it anyway.";
 }
 
-/** Return what the user must type to delete a directory. It is never empty. */
-const confirmationOf = ({ path }) => nameOf(path) || path;
+/**
+ * Return what the user must type to delete a directory. It is never empty, and has no
+ * characters that cannot be typed.
+ */
+const confirmationOf = ({ path }) =>
+  (nameOf(path) || path).replace(/\p{C}/gu, encodeName);
 
 /** Return the Entry that the user has agreed to delete. Only a conflict replaces it. */
 function useTarget(entry, query, write) {
