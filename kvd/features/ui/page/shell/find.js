@@ -50,8 +50,8 @@ function useSearch(root, typed) {
   useLayoutEffect(typingTimer.restart, [typed]);
   const findHits = useMemo(() => createMatcher(text), [text]);
   const isActive = Math.min(text.length, typed.length) >= SEARCH_CHARACTERS_MIN;
-  const isKey = useQuery(isActive && root === "v3" && existenceSource(text)).data
-    ?.exists;
+  const existence = useQuery(isActive && root === "v3" && existenceSource(text));
+  const isKey = existence.data?.exists;
   const [confirmedText, setConfirmedText] = useState(null);
   const canContinue = (names) =>
     names.next !== null && names.count < NAMES_MAX && findHits(names).length < HITS_MAX;
