@@ -32,7 +32,7 @@ const OLD_MS = 5000;
 
 // Reloads may use this share of a core on the member. Their cost is estimated from
 // their traffic, because their duration would mostly measure the link.
-const CPU_SHARE = 0.02;
+const CPU_SHARE = 0.015;
 const CPU_MS_PER_REQUEST = 1;
 const BYTES_PER_CPU_MS = 10_000;
 
