@@ -217,7 +217,7 @@ function Events({ route, me }) {
           <${Button} disabled=${!hasEarlier} onClick=${loadEarlier}>Load earlier<//>
           <${PauseButton} ...${pausing} />
         </div>
-        <${RateChart} rate=${log.rate} />
+        <${RateChart} rate=${log.rate} isLive=${watch.state === "live"} />
         <${ChangeList} root=${filter.root} ...${list} />
         <${WatchStatus} root=${filter.root} log=${log} watch=${watch} />
       </div>

@@ -46,7 +46,7 @@ export class EventRate {
 }
 
 /** A bar chart of an EventRate, in which bursts stand out. */
-export function RateChart({ rate }) {
+export function RateChart({ rate, isLive }) {
   useNow();
   const { bars, mean } = rate.summarize();
   const highest = Math.max(...bars);
@@ -65,6 +65,7 @@ export function RateChart({ rate }) {
         height=${height}
       />`;
   };
+  const meanText = mean > 0 && mean < 1 ? "< 1" : format.number(mean);
   const peak = format.number(highest / BAR_SECONDS);
   return html`
     <div class="pulse">
@@ -77,7 +78,7 @@ export function RateChart({ rate }) {
         ${bars.map(renderBar)}
       </svg>
       <p>
-        <b>${mean > 0 && mean < 1 ? "< 1" : format.number(mean)}</b><br />
+        <b>${isLive ? meanText : "?"}</b><br />
         <span class="dim">events per second</span>
       </p>
     </div>`;
