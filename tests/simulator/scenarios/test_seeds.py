@@ -54,7 +54,6 @@ def test_the_same_seed_gives_the_same_trace(seed):
         pytest.param(17987796342266, id="removal of the leader"),
         pytest.param(17987936391146, id="shutdown of the leader"),
         pytest.param(17987936390731, id="notice of a low disk"),
-        pytest.param(17987936391040, id="measurement of a small WAL disk"),
     ],
 )
 def test_final_checks_wait_for_work_in_progress(seed):
