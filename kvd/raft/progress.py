@@ -1,5 +1,5 @@
 """
-The leader's replication state and flow control for each member (thesis 10.2.1).
+The leader's replication state and flow control for each member (thesis 10.2.2).
 
 ::
 

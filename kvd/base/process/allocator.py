@@ -77,23 +77,17 @@ class HeapTrimmer:
     memory. Getting it back from the system would cost a page fault for every 4 KiB.
 
     :param seconds: returns the CPU time of the reactor thread.
-    :param small_bytes: see :data:`SMALL_BYTES`.
     """
 
-    def __init__(
-        self,
-        seconds: Callable[[], float] = time.thread_time,
-        small_bytes: int = SMALL_BYTES,
-    ) -> None:
+    def __init__(self, seconds: Callable[[], float] = time.thread_time) -> None:
         self._seconds = seconds
-        self._small_bytes = small_bytes
         self._skips = 0
 
     def trim_heap(self) -> None:
         """
         Call ``malloc_trim``, unless the process is large and a recent call was slow.
         """
-        if self._skips and resident_bytes() > self._small_bytes:
+        if self._skips and resident_bytes() > SMALL_BYTES:
             self._skips -= 1
             return
         started = self._seconds()

@@ -263,8 +263,8 @@ class MemberCollector(Collector):
             kvd_save_seconds=self.node.driver.wal_write_seconds,
             kvd_disk_free_bytes=self.node.disk_space.free_bytes,
             kvd_disk_reserve_bytes=member.config.disk_reserve_bytes,
-            kvd_snapshot_out_of_space=snapshots.is_out_of_space
-            or storage.is_out_of_space,
+            kvd_snapshot_out_of_space=snapshots.is_waiting_for_space
+            or storage.last_snapshot_lacked_space,
         )
         if snapshots.newest is not None:
             yield Sample("kvd_snapshot_index", snapshots.newest.index)

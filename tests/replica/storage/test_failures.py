@@ -300,13 +300,13 @@ def test_snapshot_that_runs_out_of_disk_space_is_deleted_and_the_wal_keeps_worki
         machine.disk.capacity = used + free_space
         with pytest.raises(InsufficientDiskSpace):
             machine.write_snapshot(meta_at(9), content, received=received)
-        assert machine.persistence.is_out_of_space
+        assert machine.persistence.last_snapshot_lacked_space
         assert machine.disk.list(SNAP) == []
         assert machine.disk.used == used
         machine.disk.capacity = 1 << 40
         machine.save(None, entries(4, 4))
         machine.write_snapshot(meta_at(4), content)
-        assert not machine.persistence.is_out_of_space
+        assert not machine.persistence.last_snapshot_lacked_space
         assert machine.read_snapshot() == (meta_at(4), content)
 
 

@@ -227,7 +227,7 @@ def test_leader_without_space_for_a_snapshot_stays_if_no_follower_needs_one():
     for n in range(200):
         cluster.result(put(leader, f"/k{n}"))
     cluster.run(30.0)
-    assert leader.node.snapshots.is_out_of_space
+    assert leader.node.snapshots.is_waiting_for_space
     assert cluster.leader is leader
 
 
