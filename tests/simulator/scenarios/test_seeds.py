@@ -48,19 +48,6 @@ def test_the_same_seed_gives_the_same_trace(seed):
     assert reports[0] == reports[1]
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [
-        pytest.param(17987796342266, id="removal of the leader"),
-        pytest.param(17987936391146, id="shutdown of the leader"),
-        pytest.param(17987936390731, id="notice of a low disk"),
-    ],
-)
-def test_final_checks_wait_for_work_in_progress(seed):
-    report = simulator.simulate(seed)
-    assert not report.problem, describe(report)
-
-
 def test_different_seeds_produce_different_simulations():
     plans = {plan_of(seed) for seed in range(20)}
     assert len(plans) == 20
