@@ -12,11 +12,18 @@ class DriftingClock(MachineClock):
         super().__init__(virtual_time, epoch_ns=epoch_ns)
         self._since = 0.0
         self._seconds = 0.0
+        self._gained = 0.0
 
     def seconds(self) -> float:
         return self._seconds + (self._virtual_time.now - self._since) * self.rate
 
+    def gained_seconds(self) -> float:
+        """Return the total that the clock has gained while it ran too fast."""
+        elapsed = self._virtual_time.now - self._since
+        return self._gained + elapsed * max(0.0, self.rate - 1)
+
     def set_rate(self, rate: float) -> None:
+        self._gained = self.gained_seconds()
         self._seconds = self.seconds()
         self._since = self._virtual_time.now
         self.rate = rate
