@@ -1,0 +1,158 @@
+"""
+A write that loses its response raises ``OutcomeUnknown``, never ``NoResponse``.
+
+The latter promises that the request had no effect. The blocking and asyncio clients
+forward to the Twisted client, so the table covers that one too.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+import selectors
+import socket
+from contextlib import closing, suppress
+from functools import partial
+from socketserver import ThreadingTCPServer
+from threading import Thread
+
+import pytest
+
+from kvd.client import Limits, NoResponse, OutcomeUnknown, sync, v3
+from tests.integration.clients.flavors import FLAVORS
+from tests.support.servers import (
+    HOST,
+    Implementation,
+    kill_all,
+    single_member,
+    start_all,
+)
+
+TIMEOUT_SECONDS = 0.2
+WRITE_REQUEST = rb"(?i)/(put|deleterange|compaction|revoke)|request_?(put|delete)"
+
+
+class LossyRelay(ThreadingTCPServer):
+    """Forwards every request, but no response once a request matches ``trigger``."""
+
+    daemon_threads = True
+
+    def __init__(self, port):
+        super().__init__((HOST, 0), None)
+        self.url = f"http://{HOST}:{self.server_address[1]}"
+        self.trigger = None
+        self.is_losing = False
+        self._port = port
+
+    def finish_request(self, client, _address):
+        with (
+            suppress(OSError),
+            socket.create_connection((HOST, self._port)) as member,
+            selectors.DefaultSelector() as selector,
+        ):
+            for connection in (client, member):
+                selector.register(connection, selectors.EVENT_READ)
+            while True:
+                (ready, _), *_ = selector.select()
+                if not (data := ready.fileobj.recv(1 << 16)):
+                    return
+                if ready.fileobj is client:
+                    if self.trigger and re.search(self.trigger, data):
+                        self.is_losing = True
+                    member.sendall(data)
+                elif not self.is_losing:
+                    client.sendall(data)
+
+
+@pytest.fixture(scope="module")
+def member(tmp_path_factory):
+    server = single_member(Implementation.KVD, tmp_path_factory.mktemp("member"))
+    try:
+        start_all([server])
+        yield server
+    finally:
+        kill_all([server])
+
+
+@pytest.fixture
+def relay(member):
+    with LossyRelay(member.port) as relay:
+        Thread(target=relay.serve_forever, args=(0.01,)).start()
+        yield relay
+        relay.shutdown()
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def flavor(request, relay):
+    flavor = FLAVORS[request.param](
+        endpoints=relay.url,
+        namespace=f"{request.node.name}:",
+        limits=Limits(release_seconds=TIMEOUT_SECONDS),
+    )
+    with closing(flavor):
+        yield flavor
+
+
+def discard_item(client, call):
+    queue = client.queue("queue", attempts_max=1)
+    call(queue.put, "item")
+    (item,) = call(queue.items)
+    return partial(queue.discard, item)
+
+
+def finish_delivery(client, call):
+    topic = client.topic("topic")
+    subscription = call(topic.durable, "reader")
+    call(topic.publish, "message")
+    return partial(subscription.done, call(subscription.next))
+
+
+WRITES = {
+    "Barrier.block": lambda client, _: client.barrier("barrier").block,
+    "Barrier.release": lambda client, _: client.barrier("barrier").release,
+    "Client.call": lambda client, _: partial(client.call, "kv/put", {"key": "aw=="}),
+    "Client.compact": lambda client, call: partial(
+        client.compact, call(client.put, "key", "")
+    ),
+    "Client.delete": lambda client, _: partial(client.delete, "key"),
+    "Client.put": lambda client, _: partial(client.put, "key", ""),
+    "Client.txn": lambda client, _: partial(client.txn, then=[v3.Put("key", "")]),
+    "Counter.add": lambda client, _: client.counter("counter").add,
+    "DurableSubscription.done": finish_delivery,
+    "Entered.leave": lambda client, call: (
+        call(client.double_barrier("b", 1).enter).leave
+    ),
+    "Queue.discard": discard_item,
+    "Queue.put": lambda client, _: partial(client.queue("queue").put, "item"),
+    "Topic.forget": lambda client, _: partial(client.topic("topic").forget, "reader"),
+    "Topic.publish": lambda client, _: partial(
+        client.topic("topic").publish, "message"
+    ),
+}
+"""For each writing method, a function that prepares a call of it."""
+
+
+@pytest.mark.parametrize("method", WRITES)
+def test_write_that_loses_its_response_has_an_unknown_outcome(method, flavor, relay):
+    write = WRITES[method](flavor.client, flavor.call)
+    relay.trigger = WRITE_REQUEST
+    with pytest.raises(OutcomeUnknown):
+        flavor.call(write, timeout=TIMEOUT_SECONDS)
+
+
+def test_read_that_loses_its_response_had_no_effect(flavor, relay):
+    relay.is_losing = True
+    with pytest.raises(NoResponse):
+        flavor.call(flavor.client.get, "key", timeout=TIMEOUT_SECONDS)
+
+
+def test_table_has_every_method_that_documents_an_unknown_outcome():
+    documented = {
+        method.__qualname__
+        for _, kind in inspect.getmembers(sync, inspect.isclass)
+        for _, method in inspect.getmembers(kind, inspect.isfunction)
+        if method.__module__ == sync.__name__
+        and "OutcomeUnknown" in (method.__doc__ or "")
+    }
+    # Claim.done has no timeout. tests/client/recipes/test_queue.py loses its response.
+    assert documented == {*WRITES, "Claim.done"}
