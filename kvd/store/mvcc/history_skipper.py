@@ -9,7 +9,7 @@ from kvd.store.mvcc.intervals import Interval
 from kvd.store.mvcc.store import Store
 
 LOOKUP_KEYS_LIMIT: Final = 256
-"""An interval with this many keys, or key histories, is too large to look up."""
+"""An interval with this many live keys, or deleted ones, is too large to look up."""
 
 # The cost of a lookup apart from its keys. One unit is the cost of scanning a change.
 _LOOKUP_COST: Final = 4

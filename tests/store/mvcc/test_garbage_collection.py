@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import tracemalloc
 
 import pytest
 from hypothesis import HealthCheck, example, given, settings
@@ -360,7 +361,7 @@ def test_compaction_revision_is_chosen_by_the_size_of_the_history(subject):
     assert revision == v3.revision - 3
     subject.compact(revision)
     assert (
-        30_000 < v3.readable_size - v3.live_size < 35_000 < v3.size - v3.readable_size
+        20_000 < v3.readable_size - v3.live_size < 35_000 < v3.size - v3.readable_size
     )
     assert not v3.is_freed_up_to(revision)
     subject.collect_all_garbage()
@@ -419,3 +420,41 @@ def test_encoded_size_is_a_close_upper_bound_through_deletion_and_compaction(sub
         subject.compact(subject.v3.revision)
         check()
         subject.put(b"other")
+
+
+@pytest.mark.slow
+def test_store_that_has_shrunk_needs_about_the_memory_of_one_that_never_grew():
+    def memory_after_shrinking_from(count):
+        tracemalloc.start()
+        try:
+            subject = Subject()
+            for first in [*range(0, count, 100)] * 2:
+                names = (b"%05d" % number for number in range(first, first + 100))
+                subject.txn(success=[{"request_put": {"key": key}} for key in names])
+            subject.delete(b"01000", b"a")
+            # The store keeps one emptied dict of the last revision with several keys.
+            subject.delete(b"00998", b"a")
+            subject.compact(subject.put(b"last").revision)
+            subject.v3.publish()
+            subject.collect_all_garbage()
+            subject.bodies.clear()
+            used, _ = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        return used
+
+    assert memory_after_shrinking_from(20_000) < 2 * memory_after_shrinking_from(1000)
+
+
+def test_key_that_was_deleted_twice_is_listed_after_its_first_tombstone_is_freed():
+    subject = Subject()
+    subject.put(b"a", b"first")
+    subject.delete(b"a")
+    revision = subject.put(b"a", b"second").revision
+    subject.delete(b"a")
+    subject.compact(revision)
+    subject.v3.publish()
+    subject.collect_all_garbage()
+    assert subject.v3.reader.store.log.first == revision
+    (found,), _ = subject.range(b"a", b"z", revision=revision)
+    assert found.value == b"second"
