@@ -86,10 +86,13 @@ class Scenario:
         yield Row("Update N keys", partial(write, _NEW_VALUE), _GROWN_SECONDS)
         yield from self._history(revision)
         yield Row("HashKV", self._hash)
-        yield Row("Snapshot export", self._export)
+        yield Row("Snapshot export", partial(self._export, versions=2))
         yield Row("Compact 2N changes", self._compact, _SHRUNK_SECONDS)
+        yield Row("HashKV, compacted", self._hash)
+        yield Row("Snapshot export, compacted", partial(self._export, versions=1))
         yield Row("Delete N keys by prefix", self._delete_all, _SHRUNK_SECONDS)
         yield Row("Lock and unlock, N tombstones", partial(self._lock, count()))
+        yield Row("Compact N tombstones", self._compact, _SHRUNK_SECONDS)
         yield from self._queue()
         yield from self._fan_out()
 
@@ -212,14 +215,16 @@ class Scenario:
     def _hash(self) -> None:
         _expect("has a hash", bool(self._call("Maintenance/HashKV").hash), True)
 
-    def _export(self) -> None:
+    def _export(self, versions: int) -> None:
         *blobs, checksum = (part.blob for part in self._call("Maintenance/Snapshot"))
         data = b"".join(blobs)
         _expect("checksum", hashlib.sha256(data).digest(), checksum)
-        _expect("has all keys", data.count(PREFIX) >= 2 * self._keys, True)
+        _expect("has all keys", data.count(PREFIX) >= versions * self._keys, True)
 
     def _compact(self) -> None:
         self._call("KV/Compact", revision=self._put_quiet_key(), physical=True)
+        # Some releases of etcd cannot hash the compacted revision itself.
+        self._put_quiet_key()
 
     def _delete_all(self) -> None:
         _expect("deleted", self._call("KV/DeleteRange", **_ALL).deleted, self._keys)

@@ -88,6 +88,8 @@ def test_growth_benchmark_measures_the_published_rows(tmp_path, monkeypatch):
     command = [sys.executable, "-m", "bench", "growth", *options]
     subprocess.run(command, cwd=ROOT, check=True)
     rounds = json.loads(file.read_text())["growth"]
-    assert list(rounds) == [name for name, *_ in Results.read().growth[1:]]
+    published = [name for name, *_ in Results.read().growth[1:]]
+    # A new row is published when the next release is measured on an idle machine.
+    assert [name for name in rounds if name in published] == published
     assert all(set(times) == {PURE, ETCD} for times in rounds.values())
     assert list(tmp_path.iterdir()) == [file]
