@@ -20,6 +20,7 @@ import pytest
 
 from kvd.client import Limits, NoResponse, OutcomeUnknown, sync, v3
 from tests.integration.clients.flavors import FLAVORS
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.support.servers import (
     HOST,
     Implementation,
@@ -131,13 +132,43 @@ WRITES = {
 }
 """For each writing method, a function that prepares a call of it."""
 
+EXEMPT = {
+    "writes nothing": """
+        Barrier.is_blocked Barrier.wait Client.config Client.contenders Client.get
+        Client.members Client.range Client.scan Client.sync Client.watch Config.changes
+        Counter.value Election.leader Election.observe Instances.changes Queue.failed
+        Queue.items Queue.size Registration.wait_registered ServiceRegistry.instances
+        Stream.next Topic.subscribe _Losable.wait_lost
+    """,
+    "only creates a recipe": """
+        Client.barrier Client.counter Client.double_barrier Client.election Client.queue
+        Client.registry Client.topic
+    """,
+    "acquires something, which a failed call releases or leaves to expire": """
+        Client.lease Client.lock Client.locked Client.read_lock Client.semaphore
+        Client.write_lock DoubleBarrier.enter Election.campaign Election.lead
+        Held.acquire Queue.take ServiceRegistry.register
+    """,
+    "releases something that otherwise expires": """
+        Client.close Held.release Lease.release Registration.stop
+    """,
+    "at most creates the position that a repeated call would use": "Topic.durable",
+    "has no timeout, so tests/client/recipes/test_queue.py covers it": "Claim.done",
+}
+"""The other methods, by the reason that they have no row in ``WRITES``."""
+
 
 @pytest.mark.parametrize("method", WRITES)
 def test_write_that_loses_its_response_has_an_unknown_outcome(method, flavor, relay):
     write = WRITES[method](flavor.client, flavor.call)
     relay.trigger = WRITE_REQUEST
-    with pytest.raises(OutcomeUnknown):
-        flavor.call(write, timeout=TIMEOUT_SECONDS)
+    # On a busy machine, a call can time out before it has sent its write.
+    for timeout in (TIMEOUT_SECONDS, 10 * TIMEOUT_SECONDS, WAIT_TIMEOUT_SECONDS):
+        with pytest.raises(OutcomeUnknown):
+            flavor.call(write, timeout=timeout)
+        if relay.is_losing:
+            return
+    pytest.fail("the write was never sent")
 
 
 def test_read_that_loses_its_response_had_no_effect(flavor, relay):
@@ -146,13 +177,11 @@ def test_read_that_loses_its_response_had_no_effect(flavor, relay):
         flavor.call(flavor.client.get, "key", timeout=TIMEOUT_SECONDS)
 
 
-def test_table_has_every_method_that_documents_an_unknown_outcome():
-    documented = {
+def test_every_client_method_loses_a_response_or_is_exempt():
+    methods = {
         method.__qualname__
         for _, kind in inspect.getmembers(sync, inspect.isclass)
         for _, method in inspect.getmembers(kind, inspect.isfunction)
-        if method.__module__ == sync.__name__
-        and "OutcomeUnknown" in (method.__doc__ or "")
+        if method.__module__ == sync.__name__ and not method.__name__.startswith("_")
     }
-    # Claim.done has no timeout. tests/client/recipes/test_queue.py loses its response.
-    assert documented == {*WRITES, "Claim.done"}
+    assert methods == {*WRITES, *" ".join(EXEMPT.values()).split()}

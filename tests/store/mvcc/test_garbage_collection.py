@@ -361,7 +361,7 @@ def test_compaction_revision_is_chosen_by_the_size_of_the_history(subject):
     assert revision == v3.revision - 3
     subject.compact(revision)
     assert (
-        20_000 < v3.readable_size - v3.live_size < 35_000 < v3.size - v3.readable_size
+        30_000 < v3.readable_size - v3.live_size < 35_000 < v3.size - v3.readable_size
     )
     assert not v3.is_freed_up_to(revision)
     subject.collect_all_garbage()
