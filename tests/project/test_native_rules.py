@@ -76,18 +76,22 @@ def test_compiled_modules_have_no_slice_bounds_with_side_effects():
 
 def exception_variables_with_two_types(function):
     nodes = list(ast.walk(function))
-    if not any(isinstance(it, ast.Await | ast.Yield | ast.YieldFrom) for it in nodes):
-        return []
     caught = {
         (node.name, ast.unparse(node.type))
         for node in nodes
         if isinstance(node, ast.ExceptHandler) and node.name
     }
     counts = Counter(name for name, _ in caught)
-    return [name for name, count in counts.items() if count > 1]
+    assigned = {
+        node.id
+        for node in nodes
+        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
+    }
+    assigned |= {node.arg for node in nodes if isinstance(node, ast.arg)}
+    return [name for name, count in counts.items() if count > 1 or name in assigned]
 
 
-def test_compiled_generators_do_not_catch_two_exception_types_in_one_variable():
+def test_compiled_functions_do_not_catch_two_exception_types_in_one_variable():
     """mypyc gives the variable the first type, and the second raises ``TypeError``."""
     found = [
         f"{path.name}: {function.name}: {name}"

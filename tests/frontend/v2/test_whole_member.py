@@ -13,6 +13,8 @@ from twisted.internet.defer import CancelledError, fail
 from kvd.frontend.v2 import authorization
 from kvd.net.http.long_forms import LONG_BYTES
 from kvd.testing import InMemoryCluster, InMemoryMember
+from tests.frontend.admission.member import Member, response_of
+from tests.support.client_port import Client
 
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 
@@ -46,3 +48,15 @@ def test_large_form_may_have_a_field_without_a_value(tail):
         sent = member.http.put(f"{member.url}/v2/keys/a", data=form, headers=FORM)
         node = member.result_of(member.result_of(sent).json())["node"]
     assert (node["value"], node["ttl"]) == (value, 900)
+
+
+def test_write_that_a_full_store_rejects_at_once_gets_the_reason():
+    member = Member(quota_backend_bytes=100_000)
+    value = "v" * 20_000
+    for number in range(10):
+        request = f"PUT /v2/keys/{number}?value={value} HTTP/1.1\r\nHost: k\r\n\r\n"
+        client = Client(member, "client").send(request)
+        member.wait(1.0)
+    client.lose()
+    member.harness.stop()
+    assert b"database space exceeded" in response_of(client).body
