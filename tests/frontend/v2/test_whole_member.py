@@ -57,6 +57,6 @@ def test_write_that_a_full_store_rejects_at_once_gets_the_reason():
         request = f"PUT /v2/keys/{number}?value={value} HTTP/1.1\r\nHost: k\r\n\r\n"
         client = Client(member, "client").send(request)
         member.wait(1.0)
-    client.lose()
+        client.lose()
     member.harness.stop()
     assert b"database space exceeded" in response_of(client).body
