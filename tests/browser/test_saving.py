@@ -152,3 +152,22 @@ def test_existing_key_with_the_same_value_is_not_taken_for_the_new_one(panel):
     panel.get_by_label("Value").fill("old")
     click(panel, "Review", "Save")
     expect(panel.get_by_role("alert")).to_have_text("This key already exists.")
+
+
+def test_late_response_to_a_save_does_not_discard_a_newer_draft(opened, panel):
+    page, held = opened.page, []
+
+    def leave():
+        page.get_by_role("link", name="Clients").click()
+        expect(panel).to_have_count(0)
+
+    page.route(WRITES, lambda route: held.append(route))  # noqa: PLW0108 -- Playwright rejects built-ins
+    save(panel, "first")
+    leave()
+    page.go_back()
+    panel.get_by_label("Value").fill("second")
+    leave()
+    held[0].continue_()
+    wait_for_status_polls(page, 2)
+    page.go_back()
+    expect(panel).to_contain_text("second")

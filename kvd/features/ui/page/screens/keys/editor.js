@@ -70,7 +70,7 @@ function useDraft(entry) {
     kept.set(id, { ...(kept.get(id) ?? draft), ...fields });
     setDraft(kept.get(id));
   };
-  return { draft, update, discard: () => kept.delete(id) };
+  return { draft, update, discard: () => kept.delete(id), latest: () => kept.get(id) };
 }
 
 /** Return the text to store. A textarea turns CRLF into LF, which this undoes. */
@@ -250,10 +250,13 @@ function describeFailure({ state, message }, draft) {
 }
 
 /** Save a draft, and record the Outcome in it, even if the user leaves meanwhile. */
-async function saveDraft(root, { draft, update, discard }) {
+async function saveDraft(root, { draft, update, discard, latest }) {
   const write = toWrite(root, draft);
   update({ isUnconfirmed: true, sentAfter: write.sentAfter });
+  const sent = latest();
   const outcome = await saveKey(write);
+  // The user may have come back, and changed or discarded the draft.
+  if (latest() !== sent) return outcome;
   if (outcome.state === "applied") discard();
   // An earlier attempt stays unconfirmed, although this one has certainly failed.
   else if (outcome.state !== "unknown") update({ isUnconfirmed: draft.isUnconfirmed });
@@ -281,7 +284,7 @@ function useChangedEntry(draft, openEntry, isSaving) {
 
 /** The editor of a key's live `entry`. For any other Entry, it creates a key there. */
 export function Editor({ entry, canEdit, onClose }) {
-  const { draft, update, discard } = useDraft(entry);
+  const { draft, update, discard, latest } = useDraft(entry);
   const [step, setStep] = useState({ name: "form" });
   const showForm = (problem) => setStep({ name: "form", problem });
   const close = () => {
@@ -322,7 +325,7 @@ export function Editor({ entry, canEdit, onClose }) {
         draft=${draft}
         canEdit=${canEdit}
         isSaving=${isSaving}
-        onSave=${() => run(saveDraft(entry.root, { draft, update, discard }))}
+        onSave=${() => run(saveDraft(entry.root, { draft, update, discard, latest }))}
         onBack=${() => showForm()}
       />`;
   }
