@@ -42,7 +42,7 @@ class WatchBudget {
   chargeUpdate() {
     const earnedMs = (performance.now() - this.#chargedAt) * CPU_SHARE;
     const costMs = CPU_MS_PER_UPDATE + estimateCpuMs(this.traffic);
-    this.#leftMs = Math.min(BURST_CPU_MS, this.#leftMs + earnedMs) - costMs;
+    this.#leftMs = Math.min(BURST_CPU_MS, this.#leftMs + earnedMs - costMs);
     this.#chargedAt = performance.now();
     Object.assign(this.traffic, { requests: 0, bytes: 0 });
   }

@@ -68,7 +68,7 @@ export function WatchNotice({ watch }) {
   return html`
     <p class="notice">
       <span>
-        Live updates stopped ${format.age(watch.currentAt)} ago,
+        Live updates stopped at least ${format.age(watch.currentAt)} ago,
         because following this many changes slows the member down.
       </span>
       <${Button} onClick=${watch.resume}>Keep watching<//>
