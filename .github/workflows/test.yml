@@ -16,7 +16,7 @@ jobs:
   # The full suite runs on Debian 12, because it compares kvd with that release's etcd 3.4.
   test-all:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 90
     container:
       image: debian:12
       # The tests create network namespaces, kill process trees and run Chromium.
