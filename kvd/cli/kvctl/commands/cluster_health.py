@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from kvd.base.gocompat import strings
@@ -68,6 +69,8 @@ def check_health(
             context.print_lines(f"\nnext check after {INTERVAL_SECONDS} second...\n")
             context.streams.out.flush()
             pause(INTERVAL_SECONDS)
+            with suppress(ClusterError):  # During an outage, check the known members.
+                targets = _list_targets(context, cluster)
     except KeyboardInterrupt:
         if forever:  # Ctrl-C is the normal way to stop --forever
             return 0
@@ -115,17 +118,26 @@ def parse_health(body: bytes) -> bool:
 
 def _connect_and_list_members(context: Context) -> tuple[Cluster, list[_Target]]:
     """
-    Connect to the cluster, list its members, and warn of any without a usable URL.
+    Connect to the cluster, and list its members for the first time.
 
     :raises CommandError: if the member list is unavailable.
     """
     cluster = context.connect(sync=False)
     try:
-        listed = MembershipClient(cluster).members()
-        members = _with_urls_to_check(cluster, listed)
+        return cluster, _list_targets(context, cluster)
     except ClusterError as error:
         context.print_lines("cluster may be unhealthy: failed to list members")
         raise command_error(error, SERVER_ERROR) from None
+
+
+def _list_targets(context: Context, cluster: Cluster) -> list[_Target]:
+    """
+    List the members, and warn of any without a usable URL.
+
+    :raises ClusterError: if the member list is unavailable.
+    """
+    listed = MembershipClient(cluster).members()
+    members = _with_urls_to_check(cluster, listed)
     targets = []
     for member, advertised in zip(members, listed, strict=True):
         if advertised.client_urls and not member.client_urls:
@@ -134,7 +146,7 @@ def _connect_and_list_members(context: Context) -> tuple[Cluster, list[_Target]]
                 "advertises only loopback URLs; list its address in --endpoints"
             )
         targets.append(_Target(member, own_urls(advertised, listed), listed))
-    return cluster, targets
+    return targets
 
 
 def _with_urls_to_check(cluster: Cluster, listed: Sequence[Member]) -> list[Member]:

@@ -134,11 +134,11 @@ def interrupted_after(rounds, pauses):
     return pause
 
 
-def test_forever_flag_repeats_the_health_check_until_interrupted():
+@pytest.mark.parametrize("relisted", [TWO, REFUSED], ids=["listed", "list-fails"])
+def test_forever_flag_repeats_the_health_check_until_interrupted(relisted):
     pauses = []
-    context = make_context(
-        "cluster-health -f", TWO, HEALTHY, b"", UNHEALTHY, UNHEALTHY, UNHEALTHY
-    )
+    degraded = [TWO, HEALTHY, b"", UNHEALTHY]
+    context = make_context("cluster-health -f", *degraded, relisted, *[UNHEALTHY] * 2)
     result = run_command(context, check_health, pause=interrupted_after(2, pauses))
     assert (result.status, pauses) == (0, [10, 10])
     between = "\nnext check after 10 second...\n\n"
@@ -146,6 +146,19 @@ def test_forever_flag_repeats_the_health_check_until_interrupted():
     assert first.endswith("cluster is degraded\n")
     assert second.endswith("cluster is unavailable\n")
     assert rest == ""
+
+
+def test_forever_flag_accepts_a_member_that_was_added_behind_a_balancer():
+    def one_round(ids, responder):
+        members = [{"id": id_, "clientURLs": ["http://balancer:1"]} for id_ in ids]
+        metrics = b'etcd_server_id{server_id="%s"} 1\n' % responder
+        return [{"members": members}, *[HEALTHY, metrics] * len(ids)]
+
+    responses = one_round("ab", b"a") + one_round("abc", b"c")
+    context = make_context("cluster-health -f", *responses)
+    result = run_command(context, check_health, pause=interrupted_after(2, []))
+    assert result.out.count("cluster is healthy") == 2
+    assert "member c is healthy" in result.out
 
 
 def test_ctrl_c_exits_with_zero_only_with_the_forever_flag():
