@@ -15,13 +15,6 @@ from bench.table import BenchFailed
 from tests.integration.conftest import require
 from tests.support.servers import missing_tools
 
-# These rows are published when the next release is measured on an idle machine.
-ROWS_ADDED_AFTER_27_2_1 = (
-    "HashKV, compacted",
-    "Snapshot export, compacted",
-    "Compact N tombstones",
-)
-
 
 class FakeTime:
     """The clocks of a server that uses a 1 % share when idle, and 1 s at each burst."""
@@ -95,8 +88,6 @@ def test_growth_benchmark_measures_the_published_rows(tmp_path, monkeypatch):
     command = [sys.executable, "-m", "bench", "growth", *options]
     subprocess.run(command, cwd=ROOT, check=True)
     rounds = json.loads(file.read_text())["growth"]
-    published = [name for name, *_ in Results.read().growth[1:]]
-    assert [name for name in rounds if name in published] == published
-    assert set(rounds) == {*published, *ROWS_ADDED_AFTER_27_2_1}
+    assert list(rounds) == [name for name, *_ in Results.read().growth[1:]]
     assert all(set(times) == {PURE, ETCD} for times in rounds.values())
     assert list(tmp_path.iterdir()) == [file]
