@@ -16,8 +16,6 @@ from kvd.embedding import remote_resource
 from kvd.embedding.mounted import MemberResource
 from tests.embedding.mounted_helpers import MountedMember, Transport, _request
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 
 def klein_host(mount):
     def make(kvd):

@@ -113,7 +113,6 @@ def test_host_that_only_resembles_loopback_is_discovered(host):
     assert may_discover(parse_endpoint(host), [parse_endpoint("10.0.0.1")])
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_write_that_a_full_member_rejects_may_go_to_another():
     port = Port(connections_max=1)
     port.connect()

@@ -13,8 +13,7 @@ from tests.frontend.v2.accounts import (
 )
 from tests.support.audit_lines import AuditLines
 from tests.support.client_port import NOW_NS, Port
-
-pytestmark = pytest.mark.source_only("uses a fake node")
+from tests.support.stepped_node import OWN
 
 
 @pytest.fixture
@@ -24,7 +23,7 @@ def lines(tmp_path):
 
 @pytest.fixture
 def port(lines):
-    return Port(audit=Audit(lines.log))
+    return Port(members=(OWN,), audit=Audit(lines.log))
 
 
 def line(what, result="ok", user="", **more):
@@ -93,7 +92,9 @@ def test_write_is_audited_with_unknown_outcome_when_its_client_disconnects(
         "PUT /v2/keys/a/x?value=1 HTTP/1.1\r\nHost: k\r\n"
         f"{basic_auth_header('ann')}\r\n\r\n"
     )
-    port.connect("10.0.0.7").send(request).lose()
+    client = port.connect("10.0.0.7").send(request)
+    port.member.send_proposals()
+    client.lose()
     port.settle()
     user = "ann" if has_users else ""
     left = line("PUT /v2/keys", "unknown", user, key="/a/x", status="CANCELLED")
@@ -123,6 +124,7 @@ def test_write_is_audited_when_applied_after_its_client_disconnected_or_timed_ou
         f"Content-Length: {len(body)}\r\n\r\n{body}"
     )
     port.clock.advance(0)
+    port.member.send_proposals()
     if interruption == "disconnect":
         client.lose()
     else:
@@ -135,7 +137,7 @@ def test_write_is_audited_when_applied_after_its_client_disconnected_or_timed_ou
 
 def test_discovery_and_cross_origin_writes_are_audited(tmp_path):
     lines = AuditLines(tmp_path)
-    port = Port(audit=Audit(lines.log), cors=())
+    port = Port(members=(OWN,), audit=Audit(lines.log), cors=())
     port.request("GET", "/new")
     port.request("PUT", "/v2/keys/a", "value=1", "Origin: http://else.where\r\n")
     token, foreign = lines.take()

@@ -5,7 +5,7 @@ from weakref import ref
 
 import pytest
 
-from kvd.errors import Unavailable, UnavailableReason
+from kvd.errors import UnavailableReason
 from kvd.frontend.v3.calls import Caller
 from kvd.store.mvcc.rpc_errors import Status
 from kvd.store.protobuf.messages import (
@@ -16,8 +16,6 @@ from kvd.store.protobuf.messages import (
 from tests.features.audit.v3_helpers import AuditedPort, base64, put
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 from tests.support.client_port import NOW_NS
-
-pytestmark = pytest.mark.source_only("uses a fake node")
 
 
 @pytest.fixture
@@ -125,9 +123,7 @@ def test_immediately_rejected_put_by_v2_root_is_audited(audited):
     audited.headers = f"{basic_auth_header('root')}\r\n"
     audited.fetch("kv/put", put("a"))  # caches the password
     audited.lines.take()
-    audited.port.member.rejection = Unavailable(
-        UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
-    )
+    audited.port.member.reject_requests(UnavailableReason.TOO_MANY_REQUESTS)
     audited.fetch("kv/put", put("b"))
     (rejected,) = audited.lines.take()
     assert (rejected["key"], rejected["user"], rejected["result"]) == (
@@ -165,8 +161,7 @@ def test_put_with_ignore_value_is_audited_like_other_puts(audited):
 
 def test_failed_put_has_exactly_one_audit_record(audited):
     audited.fetch("kv/put", put("a", lease=5))
-    no_leader = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
-    audited.port.member.rejection = no_leader
+    audited.port.member.reject_requests(UnavailableReason.NO_LEADER)
     audited.fetch("kv/put", put("b"))
     applied, not_proposed = audited.lines.take()
     assert applied == audit_line("KV/Put", "failed", key="a", status="NOT_FOUND")
@@ -175,6 +170,7 @@ def test_failed_put_has_exactly_one_audit_record(audited):
     )
 
 
+@pytest.mark.source_only("inspects a compiled object")
 def test_auditing_a_streaming_call_creates_no_reference_cycle(audited):
     callers = []
 
@@ -198,6 +194,7 @@ def test_write_is_audited_with_unknown_outcome_when_its_client_disconnects(audit
     assert left == gone | {"address": "10.0.0.7"}
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_a_write_whose_response_is_too_large_is_reported_as_applied(
     audited, monkeypatch
 ):
@@ -256,6 +253,7 @@ def test_write_is_audited_when_applied_after_its_client_disconnected_or_timed_ou
     audited.fetch("kv/put", put("a", lease=5))
     audited.lines.take()
     client = send(audited, path, request_)
+    audited.port.member.send_proposals()
     if interruption == "disconnect":
         client.lose()
     else:
@@ -266,6 +264,7 @@ def test_write_is_audited_when_applied_after_its_client_disconnected_or_timed_ou
     assert fields.items() <= applied.items()
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_write_whose_response_exceeds_the_size_limit_is_audited_as_applied(
     audited, monkeypatch
 ):

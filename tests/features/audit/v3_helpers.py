@@ -13,6 +13,7 @@ from kvd.store.protobuf.messages import (
 from tests.support.audit_lines import AuditLines
 from tests.support.client_port import NOW_NS, Port
 from tests.support.service_context import service_context
+from tests.support.stepped_node import OWN
 
 
 class AuditedPort:
@@ -20,14 +21,12 @@ class AuditedPort:
 
     def __init__(self, directory):
         self.lines = AuditLines(directory)
-        self.port = port = Port()
-        port.member.machines["v3"] = port.v3
-        port.member.term = 2
+        self.port = port = Port(members=(OWN,))
         self.audit = Audit(self.lines.log, port.v3)
         randoms = count(1)
         api = V3Api(
             context=service_context(
-                port.member,
+                port.node,
                 port.v3,
                 port.clock,
                 parts={
@@ -35,6 +34,7 @@ class AuditedPort:
                     "wall_time_ns": port.wall_time_ns,
                     "randbelow": lambda limit: next(randoms) % limit,
                 },
+                v2=port.v2,
                 bcrypt_cost=4,
             ),
             cluster=port.cluster,

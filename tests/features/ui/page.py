@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import json
-from types import SimpleNamespace
 from urllib.parse import quote, urlencode
 
-from twisted.internet.defer import fail
-
 from kvd.base.histogram import Peak
-from kvd.errors import PeerError
 from kvd.features.ui.service import WebUi
 from kvd.store.mvcc.results import ApplyResult
 from kvd.store.protobuf.messages import PutRequest, Request
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.events import Event
 from tests.frontend.v2.accounts import basic_auth_header
+from tests.replica.node.fakes import report_free_space
 from tests.support.client_port import NOW_NS, ParsedResponse, Port
 
 
@@ -26,10 +23,7 @@ def as_user(user):
 
 def add_page(port: Port) -> None:
     """Attach a web UI to a port, without starting metric sampling."""
-    member = port.member
-    member.driver = SimpleNamespace(is_restoring_snapshot=False, wal_write_seconds=0.0)
-    member.disk_space = SimpleNamespace(free_bytes=1 << 30, usage=None)
-    member.call_peer = lambda *_: fail(PeerError("this is the only member"))
+    report_free_space(port.node.disk_space, 1 << 30)
     page = WebUi(
         member=port.site.member,
         port=lambda: port.site,

@@ -1,10 +1,6 @@
 """Who may see the heaviest clients in the web UI."""
 
-import pytest
-
 from tests.features.ui.page import as_user
-
-pytestmark = pytest.mark.source_only("uses a fake node")
 
 
 def statuses(page, *names):

@@ -16,8 +16,6 @@ from tests.frontend.v2.accounts import (
 )
 from tests.support.audit_lines import AuditLines
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 
 @pytest.mark.parametrize(
     ("apis_with_keys", "default_api"),

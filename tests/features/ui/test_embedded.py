@@ -8,8 +8,6 @@ from tests.embedding.mounted_helpers import MountedMember
 from tests.features.ui.page import add_page
 from tests.support.client_port import parse_responses
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 
 @pytest.fixture
 def outer():

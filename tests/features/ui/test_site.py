@@ -15,8 +15,6 @@ from kvd.features.ui.static_files import STATIC_DIRECTORY
 from tests.features.ui.page import UiPort
 from tests.support.admission import ticking_clock
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 BROWSER = "Accept: text/html,application/xhtml+xml,*/*;q=0.8\r\n"
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "

@@ -6,18 +6,15 @@ from __future__ import annotations
 
 import json
 
-import attrs
 import pytest
-from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from kvd.config import Config
-from kvd.errors import Unavailable, UnavailableReason
+from kvd.errors import UnavailableReason
 from kvd.features.metrics_port import MetricsPort, metrics_settings
-from kvd.raft.messages import Configuration, RaftRole
+from kvd.raft.messages import RaftRole
 from tests.frontend.v2.accounts import enable_auth, request_as
-
-pytestmark = pytest.mark.source_only("uses a fake node")
+from tests.support.stepped_node import SteppedNode
 
 LOG = "/config/local/log"
 
@@ -104,7 +101,7 @@ def test_request_latency_is_measured_from_headers_to_response(port):
 
 def test_timed_out_request_is_counted_as_failed(port):
     port.connect().send("DELETE /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n")
-    port.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+    port.member.time_out()
     assert counted(port) == ({"DELETE": 1}, {("DELETE", 500): 1}, {})
 
 
@@ -116,7 +113,7 @@ def test_client_disconnect_counts_as_neither_success_nor_failure(port):
 
 def test_health_check_results_are_counted(port):
     port.request("GET", "/health")
-    port.member.leader = 0
+    port.member.lose_leader()
     port.request("GET", "/health")
     assert (port.site.counts.healthy, port.site.counts.unhealthy) == (1, 1)
 
@@ -126,7 +123,7 @@ def test_health_check_results_are_counted(port):
     ["exclude=x&exclude=NOSPACE", "exclude=NOSPACE&exclude=", "a;b&exclude=NOSPACE"],
 )
 def test_health_endpoint_accepts_several_exclude_parameters(port, query):
-    port.member.out_of_space = True
+    port.member.fill_disk()
     assert port.request("GET", f"/health?{query}").status == 200
     assert port.request("GET", "/health?exclude=nospace").status == 503
 
@@ -158,7 +155,7 @@ def test_livez_and_readyz_return_ok_and_list_their_checks_when_verbose(port):
 
 
 def test_stuck_disk_fails_livez_of_a_stalled_member(port):
-    port.member.is_stalled = True
+    port.member.reject_requests(UnavailableReason.DISK_STALLED)
     port.diagnostics.problem = "busy for 9 s"
     response = port.request("GET", "/livez")
     assert response.status == 503
@@ -169,11 +166,11 @@ def test_stuck_disk_fails_livez_of_a_stalled_member(port):
     response = port.request("GET", "/livez?verbose&exclude=disk&exclude=x")
     assert response.status == 200
     assert b"[+]disk excluded: ok\n" in response.body
-    assert port.request("GET", "/readyz").status == 200
+    assert port.request("GET", "/readyz").status == 503
 
 
 def test_member_without_a_leader_passes_livez_but_fails_readyz(port):
-    port.member.leader = 0
+    port.member.lose_leader()
     response = port.request("GET", "/readyz")
     assert response.status == 503
     assert response.body.decode() == (
@@ -187,7 +184,7 @@ def test_member_without_a_leader_passes_livez_but_fails_readyz(port):
 
 
 def test_each_livez_and_readyz_check_has_its_own_url(port):
-    port.member.leader = 0
+    port.member.lose_leader()
     assert port.request("GET", "/livez/serializable_read").body == b"ok\n"
     assert port.request("GET", "/readyz/non_learner").status == 200
     response = port.request("GET", "/readyz/linearizable_read")
@@ -203,40 +200,36 @@ def test_each_livez_and_readyz_check_has_its_own_url(port):
 
 
 def test_learner_fails_the_readiness_probe(port):
-    learners = Configuration(frozenset(), frozenset({port.member.member_id}))
-    port.member.raft = attrs.evolve(port.member.raft, configuration=learners)
+    port.member.become_learner()
     assert port.request("GET", "/readyz/non_learner").status == 503
 
 
 def test_learner_passes_the_readiness_probe_if_autopilot_is_enabled(make_port):
     port = make_port(autopilot=True)
-    learners = Configuration(frozenset(), frozenset({port.member.member_id}))
-    port.member.raft = attrs.evolve(port.member.raft, configuration=learners)
+    port.member.become_learner()
     assert port.request("GET", "/readyz/non_learner").status == 200
 
 
 @pytest.mark.parametrize(
-    ("name", "value", "line"),
+    ("cause_problem", "line"),
     [
         (
-            "ready",
-            False,
+            SteppedNode.mark_unpublished,
             (
                 "[-]published failed: this member has not yet published its name and "
                 "client URLs"
             ),
         ),
         (
-            "out_of_space",
-            True,
+            SteppedNode.fill_disk,
             "[-]disk_space failed: less than disk-reserve-bytes is free",
         ),
     ],
 )
 def test_readyz_fails_if_member_has_not_published_its_urls_or_is_out_of_disk_space(
-    port, name, value, line
+    port, cause_problem, line
 ):
-    setattr(port.member, name, value)
+    cause_problem(port.member)
     response = port.request("GET", "/readyz")
     assert response.status == 503
     assert line in response.body.decode().split("\n")
@@ -246,21 +239,19 @@ def test_readyz_waits_for_a_quorum_up_to_the_request_timeout(port, read):
     client = port.connect().send("GET /readyz HTTP/1.1\r\nHost: k\r\n\r\n")
     port.clock.advance(6)
     assert not client.output
-    port.member.reads[0].callback(1)
+    port.member.iterate()
     (response,) = read(client.output)
     assert response.status == 200
 
 
 def test_readyz_reports_why_its_linearizable_read_failed(port, read, logged_failures):
     client = port.connect().send("GET /readyz HTTP/1.1\r\nHost: k\r\n\r\n")
-    port.member.fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
+    port.member.time_out(UnavailableReason.STOPPED)
     assert (
         b"[-]linearizable_read failed: server stopped\n" in read(client.output)[0].body
     )
-    failing: Deferred = Deferred()
-    port.member.read_index = lambda: failing
     client = port.connect().send("GET /readyz HTTP/1.1\r\nHost: k\r\n\r\n")
-    failing.errback(ZeroDivisionError())
+    port.member.reads[0].errback(ZeroDivisionError())
     assert read(client.output)[0].status == 500
     assert [logged_failure.type for logged_failure in logged_failures] == [
         ZeroDivisionError
@@ -287,10 +278,10 @@ def test_debug_vars_is_a_json_object_with_one_variable_per_line(port):
         "commit": 7,
         "lead": "d15cd804f6de6aaf",
         "raftState": "StateLeader",
-        "applied": 6,
+        "applied": 7,
         "progress": {
-            "1f": {"match": 5, "next": 6, "state": "StateProbe"},
-            "d15cd804f6de6aaf": {"match": 8, "next": 9, "state": "StateReplicate"},
+            "1f": {"match": 7, "next": 8, "state": "StateReplicate"},
+            "d15cd804f6de6aaf": {"match": 7, "next": 8, "state": "StateReplicate"},
         },
         "leadtransferee": "0",
     }
@@ -305,7 +296,8 @@ def test_debug_vars_is_a_json_object_with_one_variable_per_line(port):
     ],
 )
 def test_debug_vars_shows_the_raft_state_of_a_non_leader(port, role, shown):
-    port.member.raft = attrs.evolve(port.member.raft, role=role, progress=())
+    port.member.lose_leader()
+    port.member.raft.role = role
     status = json.loads(port.request("GET", "/debug/vars").body)["raft.status"]
     assert (status["raftState"], status["progress"]) == (shown, {})
 
@@ -477,7 +469,7 @@ def test_debug_vars_hides_credentials_on_the_command_line(port, flags):
 
 
 def test_member_whose_memory_is_too_small_for_the_data_is_not_ready(port):
-    port.member.leader = 0  # The probe then responds at once.
+    port.member.lose_leader()  # The probe then responds at once.
     assert port.request("GET", "/readyz/memory").status == 200
     port.quota.limit.problem = "the data exceeds"
     assert b"memory failed: the data" in port.request("GET", "/readyz/memory").body

@@ -9,8 +9,6 @@ from tests.frontend.grpc.calls import PUT, RANGE, GrpcClient, grpc_status
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 from tests.support.client_port import Port
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 TXN = "/etcdserverpb.KV/Txn"
 
 

@@ -69,7 +69,7 @@ def sign_in_together(port, count):
     return clients
 
 
-@pytest.mark.source_only("uses a fake node")
+@pytest.mark.source_only("patches compiled code")
 def test_requests_sharing_a_password_check_are_each_charged_to_their_own_client():
     port = Port()
     enable_auth(port)
@@ -89,7 +89,6 @@ def test_requests_sharing_a_password_check_are_each_charged_to_their_own_client(
     assert flows == [True] * 5
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_queued_request_is_rejected_if_its_users_password_changes_meanwhile():
     port = Port()
     enable_auth(port)

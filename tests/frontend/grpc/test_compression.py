@@ -13,8 +13,6 @@ from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import PUT, WATCH, framed, grpc_status
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 GZIP = ("grpc-encoding", "gzip")
 
 
@@ -54,6 +52,7 @@ def test_gzip_bomb_is_rejected_at_the_message_size_limit(port, client):
     assert "after decompression larger than max" in text
 
 
+@pytest.mark.source_only("fakes a compiled class")
 def test_gzip_bomb_is_not_inflated_beyond_the_message_size_limit():
     headers = SimpleNamespace(fields=[(b"grpc-encoding", b"gzip")])
     reader = MessageReader(100_000, headers)

@@ -14,8 +14,6 @@ from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import RawClient, headers
 from tests.support.admission import ticking_clock
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 LONG = 100 << 20
 FIELDS = [
     (":method", "POST"),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.defer import Deferred
@@ -15,8 +14,6 @@ from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import RawClient, headers
 from tests.support.admission import assert_nothing_is_charged, ticking_clock
 from tests.support.sizes import random_runs
-
-pytestmark = pytest.mark.source_only("uses a fake node")
 
 HEAD = [(":scheme", "http"), ("content-type", "application/grpc")]
 HTTP = [("GET", "/v2/keys/a?wait=true"), ("GET", "/version"), ("PUT", "/v2/keys/a")]

@@ -13,8 +13,6 @@ from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort, framed
 from tests.net.http2.wire import RawClient, headers
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 REQUEST_SECONDS = QUANTUM_SECONDS / 2.5
 STREAM_IDS = range(1, 401, 2)
 MESSAGE = framed(pb.PutRequest(key=b"a").SerializeToString())

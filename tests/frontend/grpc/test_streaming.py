@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 
@@ -21,8 +20,6 @@ from tests.frontend.grpc.calls import (
     messages,
 )
 from tests.net.http2.wire import headers, read_frames
-
-pytestmark = pytest.mark.source_only("uses a fake node")
 
 CREATE = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
 REQUEST = framed(CREATE.SerializeToString())

@@ -4,7 +4,6 @@ import base64
 import json
 
 import attrs
-import pytest
 from twisted.internet.task import Clock
 
 from kvd.base.histogram import Histogram
@@ -147,7 +146,6 @@ def test_v3_store_size_and_quota_use_etcd_metric_names():
     house.stop()
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_grpc_calls_are_counted_by_method_and_status():
     port = GrpcPort()
     client = port.client()

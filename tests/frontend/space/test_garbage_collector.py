@@ -6,8 +6,6 @@ from kvd.frontend.space.garbage_collector import POLL_SECONDS, STALLED_WATCHER_P
 from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 
 @pytest.fixture
 def harness():

@@ -9,7 +9,7 @@ import json
 import pytest
 from twisted.internet.defer import fail
 
-from kvd.errors import RequestError, Unavailable, UnavailableReason
+from kvd.errors import RequestError, UnavailableReason
 from kvd.frontend.v2.auth import ACCOUNTS_BYTES_MAX
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.auth_codec import (
@@ -28,8 +28,6 @@ from tests.frontend.v2.accounts import (
     hashed,
     request_as,
 )
-
-pytestmark = pytest.mark.source_only("uses a fake node")
 
 USERS = "/v2/auth/users"
 ROLES = "/v2/auth/roles"
@@ -220,7 +218,7 @@ def test_invalid_account_request_is_rejected_without_a_proposal(
     port, target, body, text
 ):
     assert message(request_as(port, "PUT", target, body=body)) == (400, text)
-    assert port.member.commit_index == 7
+    assert port.node.commit_index == 7
 
 
 def test_oversized_or_malformed_body_is_rejected(port):
@@ -235,21 +233,19 @@ def test_oversized_or_malformed_body_is_rejected(port):
 
 
 def test_failed_proposal_or_malformed_query_returns_500(port):
-    port.member.rejection = Unavailable(
-        UnavailableReason.TIMED_OUT, may_take_effect=True
-    )
+    port.member.reject_requests(UnavailableReason.TIMED_OUT)
     internal = (500, "Internal Server Error")
     assert message(request_as(port, "DELETE", f"{USERS}/a")) == internal
-    port.member.rejection = RequestError(210, "request too large")
-    assert message(request_as(port, "PUT", SWITCH)) == internal
-    port.member.rejection = None
+    port.member.reject_requests(None)
+    client = port.connect().send(f"PUT {SWITCH} HTTP/1.1\r\nHost: k\r\n\r\n")
+    port.member.fail_write(RequestError(210, "request too large"))
+    assert message(*port.read(client.output)) == internal
     assert message(request_as(port, "GET", f"{USERS}?a=%zz")) == internal
 
 
 def test_undecodable_auth_entry_returns_500(port):
     client = port.connect().send(f"DELETE {ROLES}/a HTTP/1.1\r\nHost: k\r\n\r\n")
-    ((waiting, machine, _),) = port.member.proposals
-    port.member.proposals[:] = [(waiting, machine, b"garbage")]
+    port.member.finish_write(port.auth.apply(index=8, time_ns=0, body=b"garbage"))
     port.settle()
     assert b"500 Internal Server Error" in client.output.split(b"\r\n")[0]
 
@@ -260,8 +256,7 @@ def test_password_appears_in_no_log_entry_repr_or_snapshot(port, monkeypatch):
     port.connect().send(head + json.dumps(body))
     assert not port.member.proposals  # it is being hashed
     port.threads.iterate()
-    ((_, machine, entry),) = port.member.proposals
-    assert machine == "auth"
+    (entry,) = port.member.proposals
     assert b"s3cret" not in entry
     assert "s3cret" not in repr(decode_auth_request(entry))
     assert "$2a$" not in repr(decode_auth_request(entry))
@@ -338,14 +333,14 @@ def test_proposed_write_carries_the_user_the_auth_index_and_the_request_path(por
     put = "PUT /v2/keys/a/d/ HTTP/1.1\r\nHost: k\r\n"
     port.connect().send(f"{put}{field}\r\n\r\n")
     port.threads.iterate()
-    ((*_, body),) = port.member.proposals
+    (body,) = port.member.proposals
     command = decode_command(body)
     assert command.by == V2Identity("ann", port.auth.index)
     assert command.requested_path == "/a/d/"
     port.settle()
     apply_auth_change(port, SetAuthEnabled(False))
     port.connect().send(f"{put}\r\n")
-    ((*_, body),) = port.member.proposals
+    (body,) = port.member.proposals
     assert body[0] == 1  # the command has no user
 
 

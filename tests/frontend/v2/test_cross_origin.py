@@ -13,8 +13,6 @@ from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import PUT, RANGE, GrpcPort, grpc_status
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 EVIL = "Origin: http://evil.example\r\n"
 OWN = "Origin: http://kvd\r\n"
 LINK = "Sec-Fetch-Site: cross-site\r\nSec-Fetch-Mode: navigate\r\n"

@@ -7,12 +7,10 @@ import json
 import pytest
 
 from kvd.bootstrap.discovery.registry import SIZE_MAX as ACCEPTED_MAX
-from kvd.errors import Unavailable, UnavailableReason
+from kvd.errors import UnavailableReason
 from kvd.frontend.v2.discovery_tokens import SIZE_MAX
 from tests.frontend.v2.accounts import enable_auth, request_as
 from tests.support.client_port import Port
-
-pytestmark = pytest.mark.source_only("uses a fake node")
 
 FORM = "application/x-www-form-urlencoded"
 REGISTRY = "/v2/keys/_etcd/registry/"
@@ -95,9 +93,7 @@ def test_other_http_methods_return_405(port, method):
 
 
 def test_creating_a_token_fails_without_a_quorum(port):
-    port.member.rejection = Unavailable(
-        UnavailableReason.TIMED_OUT, may_take_effect=True
-    )
+    port.member.reject_requests(UnavailableReason.TIMED_OUT)
     response = port.request("GET", "/new")
     assert response.status == 500
     assert json.loads(response.body)["errorCode"] == 300

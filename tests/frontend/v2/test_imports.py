@@ -4,13 +4,11 @@ import json
 
 import pytest
 
-from kvd.errors import Unavailable, UnavailableReason
+from kvd.errors import UnavailableReason
 from kvd.features.audit.v2 import Audit
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
 from tests.support.audit_lines import AuditLines
 from tests.support.client_port import Port
-
-pytestmark = pytest.mark.source_only("uses a fake node")
 
 INDEXES = "createdIndex=5&modifiedIndex=7"
 
@@ -48,7 +46,7 @@ def test_invalid_key_import_is_rejected(port, method, key, form, status):
 def test_import_returns_404_only_if_the_cluster_feature_level_is_too_low(
     port, reason, status
 ):
-    port.member.rejection = Unavailable(reason, may_take_effect=False)
+    port.member.reject_requests(reason)
     assert port.request("PUT", "/v2/import/a", INDEXES).status == status
 
 

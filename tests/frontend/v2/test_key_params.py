@@ -6,8 +6,6 @@ import json
 
 import pytest
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 NUMBERS = 'invalid value for "{}"'
 
 
@@ -99,6 +97,7 @@ def test_numbers_are_parsed_as_strictly_as_in_go(port):
         assert validation_error(port, "PUT", "", f"ttl={text}") is None, text
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_python_int_would_accept_numbers_that_the_strict_parser_rejects(
     port, monkeypatch
 ):

@@ -9,8 +9,6 @@ from kvd.store.mvcc.accounts import User
 from tests.frontend.v2.accounts import HASH, basic_auth_header, enable_auth, request_as
 from tests.support.client_port import Port
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 WRITES = [
     ("PUT", "/v2/keys/a?value=1"),
@@ -48,7 +46,9 @@ def test_v2_writes_require_the_v3_root_user_when_only_v3_auth_is_enabled(
     assert rejected.status == 401
     assert b"only v3 root users can write through the v2 API" in rejected.body
     assert not (
-        v3_auth_port.v2.index or v3_auth_port.auth.index or v3_auth_port.member.changes
+        v3_auth_port.v2.index
+        or v3_auth_port.auth.index
+        or v3_auth_port.node.last_index > 7
     )
 
 

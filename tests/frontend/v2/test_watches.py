@@ -14,8 +14,6 @@ from kvd.frontend.v2.watches import ChunkedEvent
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.support.admission import ticking_clock
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 
 def watch(query: str = "", path: str = "/a", version: str = "1.1") -> str:
     return f"GET /v2/keys{path}?wait=true&{query} HTTP/{version}\r\nHost: k\r\n\r\n"
@@ -184,6 +182,7 @@ def test_request_pipelined_behind_a_watch_waits_until_the_watch_completes(port, 
     assert b"etcdserver" in client.output
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_slow_watcher_is_closed_without_blocking_others(monkeypatch, make_port):
     monkeypatch.setattr("kvd.frontend.v2.watches.BACKLOG_EVENTS_MAX", 5)
     port = make_port()
@@ -205,6 +204,7 @@ def test_slow_watcher_is_closed_without_blocking_others(monkeypatch, make_port):
     assert slow.output == b""
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_slow_watcher_buffers_all_events_if_the_backlog_limit_is_lifted(
     monkeypatch,
     make_port,
@@ -222,6 +222,7 @@ def test_slow_watcher_buffers_all_events_if_the_backlog_limit_is_lifted(
     assert port.v2.stats.watchers == 1
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_slow_client_receives_all_buffered_events_if_within_the_backlog_limit(
     monkeypatch,
     make_port,
@@ -240,6 +241,7 @@ def test_slow_client_receives_all_buffered_events_if_within_the_backlog_limit(
     assert values(client.output) == ["6"]
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_buffered_watch_events_are_sent_in_batches_as_the_client_reads(
     monkeypatch, make_port
 ):
@@ -360,6 +362,7 @@ def event_values(data: bytes) -> tuple[list[str], bool]:
     return [json.loads(line)["node"]["value"] for line in lines], ended
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_large_event_is_rendered_lazily_and_once_for_all_watchers(port, monkeypatch):
     rendered = []
 
@@ -414,6 +417,7 @@ def test_large_event_from_the_history_is_sent_incrementally(port):
     assert event_values(client.output) == ([LONG], True)
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_the_backlog_of_a_slow_client_is_bounded_in_bytes(port, monkeypatch):
     monkeypatch.setattr(
         "kvd.frontend.v2.watches.BACKLOG_BYTES_MAX", 5 * len(LONG.encode())
@@ -430,6 +434,7 @@ def test_the_backlog_of_a_slow_client_is_bounded_in_bytes(port, monkeypatch):
 
 
 @pytest.mark.parametrize("how", ["too slow", "stopping", "says no more"])
+@pytest.mark.source_only("patches compiled code")
 def test_response_never_ends_in_the_middle_of_an_event(monkeypatch, make_port, how):
     monkeypatch.setattr("kvd.frontend.v2.watches.BACKLOG_EVENTS_MAX", 1)
     port = make_port()
@@ -464,6 +469,7 @@ def test_disconnect_during_a_large_event_removes_the_watcher(port):
     assert port.site.watches.watcher_count == 0
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_render_error_in_a_large_event_aborts_only_its_connection(
     port, monkeypatch, logged_failures
 ):
@@ -492,6 +498,7 @@ def test_only_get_requests_can_watch(port, method):
 
 
 @pytest.mark.parametrize("query", ["", "stream=true"])
+@pytest.mark.source_only("patches compiled code")
 def test_error_while_delivering_an_event_aborts_only_that_connection(
     port, monkeypatch, logged_failures, query
 ):
@@ -509,7 +516,7 @@ def test_error_while_delivering_an_event_aborts_only_that_connection(
     monkeypatch.setattr(port.site, "route", broken)
     if query:
         monkeypatch.setattr(type(client.protocol), "send", broken)
-    port.member.propose("v2", encode_command(Command(Op.SET, "/a", "1")))
+    port.node.propose("v2", encode_command(Command(Op.SET, "/a", "1")))
     port.settle()
     assert client.end == "aborted"
     assert values(other.output) == ["1"]
@@ -542,6 +549,7 @@ class UnblockedOutlet:
 
 
 @pytest.mark.parametrize("events", [1, 5, 6])
+@pytest.mark.source_only("patches compiled code")
 def test_events_that_occur_before_the_response_headers_are_sent_are_not_lost(
     monkeypatch, make_port, events
 ):
@@ -569,6 +577,7 @@ def test_events_that_occur_before_the_response_headers_are_sent_are_not_lost(
     assert port.site._keys._watches.watcher_count == 0
 
 
+@pytest.mark.source_only("passes a value of the wrong type")
 def test_chunk_of_a_large_event_is_freed_once_every_watcher_has_sent_it():
     class Chunk(bytearray):
         """Unlike bytes, this can be weakly referenced."""

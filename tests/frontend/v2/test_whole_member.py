@@ -1,9 +1,4 @@
-"""
-Requests that only the native build has mishandled.
-
-Most tests of the v2 API use a fake node, which compiled code rejects. These use whole
-members, so they run on both builds.
-"""
+"""Requests that only the native build has mishandled, sent to whole members."""
 
 from __future__ import annotations
 

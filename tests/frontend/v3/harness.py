@@ -1,19 +1,23 @@
-"""A harness for calling v3 services on a fake member with a real state machine."""
+"""A harness for calling v3 services on a real node and state machine."""
 
 import itertools
 from contextlib import contextmanager
 
 from twisted.internet.task import Clock
 
+from kvd.base.after_reading import AfterReading
+from kvd.config import Config
 from kvd.frontend.v3.auth.authorization import Authorization
 from kvd.frontend.v3.auth.simple_tokens import SimpleTokens
 from kvd.frontend.v3.calls import Caller, join_chunks
 from kvd.frontend.v3.failures import translate_error
+from kvd.net.admission.control import AdmissionControl
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
-from tests.support.client_port import NOW_NS, FakeMember
+from tests.support.client_port import NOW_NS
 from tests.support.service_context import service_context
+from tests.support.stepped_node import OWN, PEER, SteppedNode
 
 
 class ServiceHarness:
@@ -23,23 +27,31 @@ class ServiceHarness:
     :ivar rpcs: the service's RPC table, which the test's fixture sets.
     """
 
-    def __init__(self, cost_seconds=None, **options):
+    def __init__(self, cost_seconds=None, members=(OWN, PEER), **options):
         auth = AuthStore()
-        self.member = FakeMember(V2(auth=auth), auth)
-        self.member.term = 2
-        self.v3 = self.member.machines["v3"] = V3()
+        self.v2, self.v3 = V2(auth=auth), V3()
         self.clock = Clock()
+        after_reading = AfterReading(self.clock)
+        config = Config(**{"quota_backend_bytes": -1, **options})
+        admission = AdmissionControl(self.clock, after_reading, config, cost_seconds)
+        machines = [auth, self.v2, self.v3]
+        self.member = SteppedNode(
+            config, machines, admission, self.wall_time_ns, members
+        )
+        self.node = self.member.node
         self.randoms = itertools.count()
         parts = {
+            "admission": admission,
+            "after_reading": after_reading,
             "wall_time_ns": self.wall_time_ns,
             "randbelow": lambda limit: next(self.randoms) % limit,
         }
         self.context = service_context(
-            self.member,
+            self.node,
             self.v3,
             self.clock,
             parts=parts,
-            cost_seconds=cost_seconds,
+            v2=self.v2,
             **options,
         )
         self.scheduler = self.context.scheduler
@@ -80,7 +92,7 @@ class ServiceHarness:
         for _ in range(100):
             if outcome:
                 break
-            self.member.iterate(now_ns=self.wall_time_ns())
+            self.member.iterate()
             self.clock.advance(0)
         (result,) = outcome
         return result

@@ -7,11 +7,10 @@ from kvd.errors import ReconfigurationRejected
 from kvd.frontend.admin.membership import Membership
 from kvd.frontend.v3.cluster import ClusterService
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
-from kvd.raft.messages import ConfigChange, ConfigChangeKind, ConfigChangeRejection
+from kvd.raft.messages import ConfigChangeRejection
 from kvd.store.membership.codec import (
     encode_feature_level_request,
     encode_publish_request,
-    encode_record,
 )
 from kvd.store.membership.feature_level import (
     LEARNER_LIMIT,
@@ -24,22 +23,19 @@ from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
 from tests.support.client_port import NOW_NS
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 ONE = MemberRecord(1, "", ("http://a:1",), ())
 
 
 @pytest.fixture
 def harness(request):
-    harness = ServiceHarness(**getattr(request, "param", {}))
+    harness = ServiceHarness(members=(ONE,), **getattr(request, "param", {}))
     member = harness.member
     membership = Membership(
-        node=member, wall_time_ns=lambda: NOW_NS, config=harness.context.config
+        node=member.node, wall_time_ns=lambda: NOW_NS, config=harness.context.config
     )
     service = ClusterService(harness.context, member.cluster, membership)
     harness.rpcs = coroutine_rpcs("etcdserverpb.Cluster", service)
-    change = ConfigChange(ConfigChangeKind.ADD_VOTER, 1, encode_record(ONE))
-    member.cluster.change(change)
+    member.cluster.feature_level = 1
     return harness
 
 
@@ -58,7 +54,7 @@ def test_added_member_appears_in_the_member_list(harness):
     assert not added.member.isLearner, "the caller did not ask for a learner"
     assert harness.member.cluster.member(added.member.ID).learner
     assert added.header.revision == 0
-    assert added.header.member_id == harness.member.member_id
+    assert added.header.member_id == harness.node.member_id
     listed = harness.call("MemberList", pb.MemberListRequest())
     assert listed.members == added.members
     assert {member.ID for member in listed.members} == {1, added.member.ID}
@@ -79,6 +75,7 @@ def test_member_can_be_updated_promoted_and_removed(harness):
     added = harness.call(
         "MemberAdd", pb.MemberAddRequest(peerURLs=["http://b:1"])
     ).member
+    publish(harness, added.ID)
     promoted = harness.call("MemberPromote", pb.MemberPromoteRequest(ID=added.ID))
     assert not any(member.isLearner for member in promoted.members)
     left = harness.call("MemberRemove", pb.MemberRemoveRequest(ID=added.ID))
@@ -122,11 +119,11 @@ def test_invalid_membership_change_is_rejected(harness, method, request_, reject
 
 
 def test_membership_change_rejected_by_the_leader_returns_etcds_error(harness):
-    harness.member.rejection = ReconfigurationRejected(
-        ConfigChangeRejection.UNHEALTHY.value
-    )
+    error = ReconfigurationRejected(ConfigChangeRejection.UNHEALTHY.value)
     request = pb.MemberAddRequest(peerURLs=["http://b:1"])
-    assert harness.call("MemberAdd", request) == rpc_errors.UNHEALTHY
+    outcome = harness.start("MemberAdd", request)
+    harness.member.fail_write(error)
+    assert outcome == [rpc_errors.UNHEALTHY]
 
 
 def test_member_added_as_a_learner_stays_one_until_it_is_promoted(harness):
@@ -138,16 +135,14 @@ def test_member_added_as_a_learner_stays_one_until_it_is_promoted(harness):
     with capturedLogs() as events:
         added = harness.call("MemberAdd", request).member
     assert added.isLearner
-    assert f"etcdctl member promote {added.ID:x}" in formatEvent(events[-1])
+    assert f"etcdctl member promote {added.ID:x}" in "".join(map(formatEvent, events))
     assert harness.member.cluster.member(added.ID).stays_learner
     second = pb.MemberAddRequest(peerURLs=["http://c:1"], isLearner=True)
     assert harness.call("MemberAdd", second) == rpc_errors.TOO_MANY_LEARNERS
     promotion = pb.MemberPromoteRequest(ID=added.ID)
-    harness.member.rejection = ReconfigurationRejected(
-        ConfigChangeRejection.NOT_CAUGHT_UP.value
-    )
     assert harness.call("MemberPromote", promotion) == rpc_errors.LEARNER_NOT_READY
-    harness.member.rejection = None
+    publish(harness, added.ID, STAYING_LEARNERS)
+    harness.member.send_heartbeats()
     assert not any(
         m.isLearner for m in harness.call("MemberPromote", promotion).members
     )
@@ -160,9 +155,6 @@ def test_promoting_a_lagging_read_replica_does_not_suggest_a_retry(harness):
     added = harness.call("MemberAdd", request).member
     body = encode_publish_request(added.ID, "", ("http://c:1",), is_read_replica=True)
     cluster.apply(index=0, time_ns=0, body=body)
-    harness.member.rejection = ReconfigurationRejected(
-        ConfigChangeRejection.NOT_CAUGHT_UP.value
-    )
     promotion = pb.MemberPromoteRequest(ID=added.ID)
     assert harness.call("MemberPromote", promotion) == rpc_errors.READ_REPLICA
 

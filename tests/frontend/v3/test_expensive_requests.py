@@ -127,11 +127,9 @@ class Member(Port):
 
     def __init__(self):
         super().__init__(clock=MeasuredClock())
-        self.member.term = 2
-        self.member.machines["v3"] = self.v3
         api = V3Api(
             context=service_context(
-                self.member,
+                self.node,
                 self.v3,
                 self.clock,
                 parts={"wall_time_ns": self.wall_time_ns},

@@ -9,8 +9,6 @@ from kvd.store.mvcc.rpc_errors import CANCELED, Status
 from tests.frontend.grpc.calls import OBSERVE, PUT, WATCH, GrpcPort
 from tests.frontend.v3.gateway.handler_helpers import post
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 ROUTES = {PUT: "/v3/kv/put", WATCH: "/v3/watch", OBSERVE: "/v3/election/observe"}
 
 

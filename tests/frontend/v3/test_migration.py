@@ -7,8 +7,6 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.importing import BAD_REVISIONS
 from tests.features.audit.v3_helpers import AuditedPort, base64, put
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 
 @pytest.fixture
 def member(tmp_path):

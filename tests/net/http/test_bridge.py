@@ -23,8 +23,6 @@ from tests.frontend.v3.gateway.handler_helpers import LOCK, FakeUnaryHandler, po
 from tests.support.audit_lines import AuditLines
 from tests.support.client_port import Port, parse_responses
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 
 class Nested:
     app = Klein()

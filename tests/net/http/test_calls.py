@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
-
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import Call, CallRequest, split_header_lines
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
-
-pytestmark = pytest.mark.source_only("uses a fake node")
 
 
 class Client:
@@ -113,9 +109,9 @@ def test_nothing_is_written_for_a_canceled_call(port):
     client.call.abort()
     client.call.send(b"piece")
     client.call.end(b"piece")
+    assert not port.member.reads
     port.settle()
     assert client.written == []
-    assert port.member.cancelled == 1
 
 
 def test_header_lines_are_split_into_names_and_values():

@@ -12,8 +12,6 @@ from kvd.net.http.exchange import Response
 from kvd.net.http.port import LAST_REQUEST_SECONDS
 from kvd.net.http.request_parser import HEAD_BYTES_MAX
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 HOST = "Host: kvd\r\n"
 
@@ -377,7 +375,7 @@ def test_http_1_0_gets_no_100_continue(port):
 def test_disconnect_cancels_the_pending_request(port):
     client = port.connect().send(put("/a", "value=1"))
     client.lose()
-    assert port.member.cancelled == 1
+    assert not port.member.proposals
     port.settle()
     assert client.output == b""
     assert not port.site.connections
@@ -388,7 +386,7 @@ def test_abort_cancels_the_pending_request_immediately(port):
     port.connect().send(put("/a", "value=1"))
     (connection,) = port.site.connections
     connection.abort()
-    assert port.member.cancelled == 1
+    assert not port.member.proposals
 
 
 def test_half_closed_client_still_gets_its_responses(port, read):

@@ -17,8 +17,6 @@ from tests.support.reactor_timing import (
     longest_iteration_ms,
 )
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 KIB = 1 << 10
 MIB = 1 << 20
 WORST = b"%01%08%3C%F0%9F%98%80"  # expands the most, and forces a wide string
@@ -83,10 +81,10 @@ def test_error_that_echoes_a_huge_host_does_not_block_the_reactor(make_port, let
 def test_listing_huge_member_records_does_not_block_the_reactor(make_port):
     def add(port) -> None:
         url = "http://" + "<" * 8000
-        port.cluster.records = tuple(
-            MemberRecord(number, "\x01" * KIB, (url,) * 8, (url,) * 8)
+        port.cluster._members = {
+            number: MemberRecord(number, "\x01" * KIB, (url,) * 8, (url,) * 8)
             for number in range(1, 8)
-        )
+        }
 
     for target in (b"/v2/members", b"/v2/machines"):
         assert (
@@ -98,9 +96,9 @@ def test_huge_member_list_is_rendered_over_several_iterations(make_port):
     port = make_port()
     port.cost_seconds = step_clock()
     urls = ("http://" + "<" * 8000,) * 8
-    port.cluster.records = tuple(
-        MemberRecord(number, "m", urls, urls) for number in range(1, 8)
-    )
+    port.cluster._members = {
+        number: MemberRecord(number, "m", urls, urls) for number in range(1, 8)
+    }
     client = port.connect()
     client.send(b"GET /v2/members HTTP/1.0\r\n\r\n")
     output = client.output

@@ -22,8 +22,6 @@ from tests.support.reactor_timing import (
     longest_iteration_ms,
 )
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 READ = 64 << 10  # the size of one transport read
 MIB = 1 << 20
 HEAD = MIB - 200  # the size of the one large part of the headers
@@ -62,13 +60,7 @@ def longest_request_iteration_ms(
             while port.is_due and not client.wire.reading:
                 iteration(port.run_next_call)
         member, threads = port.member, port.threads
-        while (
-            member.proposals
-            or member.reads
-            or member.changes
-            or threads.calls
-            or port.is_due
-        ):
+        while member.has_work or threads.calls or port.is_due:
             calls, threads.calls = threads.calls, []
             for call, done in calls:
                 result = call()

@@ -8,11 +8,9 @@ from collections.abc import Callable
 import pytest
 
 from kvd.config.options import OPTIONS
-from kvd.errors import Unavailable, UnavailableReason
+from kvd.errors import UnavailableReason
 from kvd.net.http.base_port import REJECTIONS_MAX
 from tests.frontend.v2.accounts import basic_auth_header, enable_auth
-
-pytestmark = pytest.mark.source_only("uses a fake node")
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 HOST = "Host: kvd\r\n"
@@ -54,7 +52,7 @@ def one_more_watcher(port):
 def too_many_requests(port):
     """Make the member reject a proposal as overloaded. See tests/replica/node."""
     reason = UnavailableReason.TOO_MANY_REQUESTS
-    port.member.rejection = Unavailable(reason, may_take_effect=False)
+    port.member.reject_requests(reason)
     return port.fetch(form_of(7) + "value=1")
 
 

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import errno
 
-import pytest
 from twisted.internet import tcp
 from twisted.internet.testing import MemoryReactorClock
-
-pytestmark = pytest.mark.source_only("uses a fake node")
 
 
 class FakeSocket:

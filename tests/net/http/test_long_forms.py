@@ -69,7 +69,6 @@ def test_incremental_form_parser_accepts_fields_without_a_value(data):
     assert read.result.form == fields
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_large_form_value_is_stored_unchanged(port, read):
     response, after = read(port.fetch(put() + GET)[0])
     assert response.status == 201
@@ -78,14 +77,12 @@ def test_large_form_value_is_stored_unchanged(port, read):
         assert json.loads(item.body)["node"]["value"] == LONG
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_query_parameters_are_merged_with_a_large_form(port, read):
     (response,) = read(port.fetch(put().replace("/a ", "/a?ttl=5&value=x ", 1))[0])
     node = json.loads(response.body)["node"]
     assert (node["value"], node["ttl"]) == (LONG, 5)
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_other_clients_are_served_while_a_large_form_is_parsed(port):
     port.cost_seconds = step_clock()
     slow = port.connect("slow").send(put())
@@ -98,7 +95,6 @@ def test_other_clients_are_served_while_a_large_form_is_parsed(port):
     assert slow.output.startswith(b"HTTP/1.1 201 ")
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_disconnect_during_form_parsing_cancels_the_write(port):
     client = port.connect().send(put())
     client.lose()
@@ -107,7 +103,6 @@ def test_disconnect_during_form_parsing_cancels_the_write(port):
     assert port.request("GET", "/v2/keys/a").status == 404
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_graceful_shutdown_waits_for_a_form_that_is_being_parsed(port):
     client = port.connect().send(put())
     drained = port.site.drain(5.0)
@@ -119,7 +114,6 @@ def test_graceful_shutdown_waits_for_a_form_that_is_being_parsed(port):
     assert drained.called
 
 
-@pytest.mark.source_only("uses a fake node")
 @pytest.mark.parametrize("value", [b"a", b"%41", b"%F0%9F%98%80", b"\xff"])
 def test_parsing_a_large_form_uses_bounded_memory(port, value):
     form = b"value=" + value * (1_000_000 // len(value))

@@ -11,8 +11,6 @@ from kvd.store.v2.commands import Command, Op, encode_command
 from tests.support.admission import step_clock
 from tests.support.client_port import NOW_NS
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 LONG = "\x01<é\udcff" * 50_000
 KEYS = 3000
 
@@ -219,6 +217,7 @@ def test_large_response_completes_during_drain(large_port):
 
 
 @pytest.mark.parametrize("good", [0, 1, 20])
+@pytest.mark.source_only("patches compiled code")
 def test_response_cut_short_by_an_error_does_not_look_complete_to_the_client(
     large_port, monkeypatch, logged_failures, good
 ):

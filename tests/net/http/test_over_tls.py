@@ -8,8 +8,6 @@ from twisted.internet.protocol import Factory, Protocol
 from kvd.net.tls.settings import TlsSettings
 from tests.net.tls.helpers import ADDRESS, Certificates, FakeEndpoint, Wire
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 
 class Browser(Protocol):
     """A client protocol that records everything it receives."""

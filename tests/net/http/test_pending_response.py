@@ -2,9 +2,8 @@
 
 import pytest
 
-pytestmark = pytest.mark.source_only("uses a fake node")
 
-
+@pytest.mark.source_only("patches compiled code")
 def test_error_rendering_a_write_response_affects_only_its_client(
     port, logged_failures
 ):

@@ -7,8 +7,6 @@ import pytest
 from kvd.frontend.admin.versions import SERVER_VERSION
 from kvd.net.http.response_framing import ResponseEncoder
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 CORS = (
     "Access-Control-Allow-Headers: accept, content-type, authorization\r\n"
     "Access-Control-Allow-Methods: POST, GET, OPTIONS, PUT, DELETE\r\n"
@@ -17,7 +15,7 @@ CORS = (
 DATE = "Date: Tue, 14 Nov 2023 22:13:20 GMT\r\n"
 PLAIN = "Content-Type: text/plain; charset=utf-8\r\n"
 NOSNIFF = PLAIN + "X-Content-Type-Options: nosniff\r\n"
-VERSION = f'{{"etcdserver":"{SERVER_VERSION}","etcdcluster":"3.4.0"}}'
+VERSION = f'{{"etcdserver":"{SERVER_VERSION}","etcdcluster":"3.5.0"}}'
 VERSION_OK = (
     f"HTTP/1.1 200 OK\r\n{CORS}Content-Type: application/json\r\n{DATE}"
     f"Content-Length: 45\r\n\r\n{VERSION}"

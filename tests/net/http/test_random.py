@@ -5,14 +5,11 @@ from __future__ import annotations
 from itertools import pairwise
 
 import h11
-import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.support.admission import assert_nothing_is_charged
 from tests.support.sizes import random_runs
-
-pytestmark = pytest.mark.source_only("uses a fake node")
 
 FORM = b"Content-Type: application/x-www-form-urlencoded\r\n"
 SETTINGS = settings(

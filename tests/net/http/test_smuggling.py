@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 HEAD = (
     b"PUT /v2/keys/a HTTP/1.1\r\nHost: kvd\r\n"
     b"Content-Type: application/x-www-form-urlencoded\r\n"

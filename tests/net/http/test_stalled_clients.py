@@ -11,8 +11,6 @@ from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.net.http.request_parser import HEAD_BYTES_MAX
 from kvd.store.v2.commands import Command, Op, encode_command
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 MIB = 1 << 20
 START = "value=".ljust(20_000, "x")  # enough of a body to request memory for the rest

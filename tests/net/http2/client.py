@@ -66,7 +66,7 @@ class Http2Client:
                 self._handle_event(event)
 
     def settle(self) -> None:
-        """Exchange data, and run the fake member and threads, until all are idle."""
+        """Exchange data, and run the node and threads, until all are idle."""
         self.iterate()
         while True:
             self.port.settle()

@@ -18,8 +18,6 @@ from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import REQUEST, RawClient, block, headers
 from tests.support.admission import ticking_clock
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 WAIT = [*REQUEST[:2], (":path", "/v2/keys/a?wait=true"), REQUEST[3]]
 CALL = [
     (":method", "POST"),

@@ -18,8 +18,6 @@ from kvd.net.tls.rejections import VerifiedConnection
 from tests.net.http2.client import Http2Client
 from tests.support.client_port import Wire
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 FORM = [("content-type", "application/x-www-form-urlencoded")]
 
 

@@ -18,8 +18,6 @@ from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
 from tests.net.http2.wire import REQUEST, RawClient, headers
 from tests.support.client_port import Client
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 CALL = [
     (":method", "POST"),
     *REQUEST[1:2],
@@ -373,6 +371,7 @@ def test_shutdown_resets_incomplete_requests_with_the_refused_stream_error_code(
     assert client.end == "closed"
 
 
+@pytest.mark.source_only("passes a value of the wrong type")
 def test_lazy_response_counts_only_its_own_memory_until_fully_sent():
     head = parse_request_headers(
         [(b":method", b"GET"), (b":scheme", b"http"), (b":path", b"/")]

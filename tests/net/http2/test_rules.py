@@ -20,8 +20,6 @@ from kvd.net.http2.frames import (
 from kvd.net.http2.request_headers import find_grpc_timeout
 from tests.net.http2.wire import REQUEST, RawClient, block, headers
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 HEAD = headers(1, flags=END_HEADERS)  # a body follows
 LONG = frame(frames.DATA, 0, 1, b"x" * 16_385)
 OPEN = headers(1, flags=0)  # a header block that awaits CONTINUATION

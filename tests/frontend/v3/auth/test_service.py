@@ -27,8 +27,6 @@ from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
 from tests.frontend.v3.outlet import Outlet
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 READ, WRITE, READWRITE = 0, 1, 2
 SELF_CHECKING_METHODS = {
     f"/etcdserverpb.KV/{name}" for name in ("Range", "Put", "DeleteRange", "Txn")
@@ -140,7 +138,7 @@ def test_passwords_never_reach_the_raft_log(no_auth):
     ):
         given = request(name="ann", password="secret", hashedPassword="forged")
         outcome = no_auth.start(method, given)
-        ((_, _, body),) = no_auth.member.proposals
+        (body,) = no_auth.member.proposals
         assert b"secret" not in body
         assert b"forged" not in body
         no_auth.member.iterate()
@@ -347,7 +345,7 @@ def test_unknown_fields_of_auth_requests_do_not_reach_the_raft_log(cluster):
     cluster.become("root")
     data = pb.AuthRoleAddRequest(name="x").SerializeToString() + b"\x7a\x03new"
     outcome = cluster.start("RoleAdd", pb.AuthRoleAddRequest.FromString(data))
-    ((_, _, body),) = cluster.member.proposals
+    (body,) = cluster.member.proposals
     assert b"new" not in body
     cluster.member.iterate()
     assert outcome[0].header.revision
@@ -685,7 +683,7 @@ def test_tokens_remain_valid_without_a_quorum(cluster):
     token = apply_token_entry(cluster, seconds_ago=200)
     assert cluster.tokens.verify(token)
     reason = UnavailableReason.TIMED_OUT
-    cluster.member.fail(Unavailable(reason, may_take_effect=False))
+    cluster.member.time_out(reason)
     cluster.clock.advance(299)
     assert cluster.tokens.verify(token)
 

@@ -15,8 +15,6 @@ from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import GrpcPort
 from tests.frontend.v3.gateway.websocket_helpers import HANDSHAKE, Socket
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 CREATE = '{"create_request":{"key":"YQ=="}}'
 CREATED = pb.WatchResponse(created=True).SerializeToString()
 
@@ -56,6 +54,7 @@ def test_websocket_watch_exchanges_messages_in_both_directions(port):
     assert port.admission.ledger.used_bytes == 0
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_large_response_is_one_websocket_message(port, monkeypatch):
     monkeypatch.setattr(gateway_stream, "HTTP_CHUNK_BYTES", 1000)
     socket = Socket(port).send(CREATE)
@@ -191,6 +190,7 @@ def test_websocket_upgrade_without_a_dedicated_connection_returns_not_implemente
         ("http://other", "a library, not a page", 403),
     ],
 )
+@pytest.mark.source_only("patches compiled code")
 def test_plain_http_page_cannot_open_a_websocket_over_tls(
     origin, agent, status, monkeypatch
 ):

@@ -10,8 +10,6 @@ from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
 from tests.frontend.v3.outlet import Outlet
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 

@@ -1,4 +1,4 @@
-"""The v3 KV service, with a real state machine and a fake member."""
+"""The v3 KV service, with a real node and state machine."""
 
 from __future__ import annotations
 
@@ -7,9 +7,8 @@ import tracemalloc
 
 import pytest
 from twisted.internet.defer import CancelledError
-from twisted.python.failure import Failure
 
-from kvd.errors import Unavailable, UnavailableReason
+from kvd.errors import KvdError, UnavailableReason
 from kvd.frontend.v3 import calls
 from kvd.frontend.v3.calls import Caller, ChunkedMessage, build_rpc_table
 from kvd.frontend.v3.failures import translate_error
@@ -24,8 +23,6 @@ from kvd.store.mvcc import ranges, rpc_errors, transaction
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf import messages as pb
 from tests.frontend.v3.harness import ServiceHarness
-
-pytestmark = pytest.mark.source_only("uses a fake node")
 
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
@@ -141,6 +138,7 @@ def test_read_only_transaction_rejects_a_future_revision(harness):
 
 
 @pytest.mark.usefixtures("_small_steps")
+@pytest.mark.source_only("patches compiled code")
 def test_expensive_read_only_transaction_goes_through_the_raft_log(harness):
     for number in range(5):
         put(harness, b"%d" % number)
@@ -151,6 +149,7 @@ def test_expensive_read_only_transaction_goes_through_the_raft_log(harness):
 
 
 @pytest.mark.usefixtures("_small_steps")
+@pytest.mark.source_only("patches compiled code")
 def test_ranges_in_a_transaction_do_not_see_writes_made_while_they_are_evaluated(
     harness,
 ):
@@ -181,6 +180,7 @@ def test_ranges_in_a_transaction_do_not_see_writes_made_while_they_are_evaluated
 
 
 @pytest.mark.usefixtures("_small_steps")
+@pytest.mark.source_only("patches compiled code")
 def test_each_chunk_of_a_large_range_response_is_a_valid_message(harness):
     for number in range(20):
         put(harness, b"%d" % number, b"value")
@@ -204,6 +204,7 @@ def test_each_chunk_of_a_large_range_response_is_a_valid_message(harness):
         assert [bool(kv.value) for kv in whole.kvs] == [kept] * (20 if kept else 19)
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_nested_transactions_count_toward_one_limit_on_the_number_of_operations(
     harness, monkeypatch
 ):
@@ -243,6 +244,7 @@ def read_all_keys_in_txn(harness, times):
 
 
 @pytest.mark.usefixtures("_small_steps")
+@pytest.mark.source_only("patches compiled code")
 def test_large_transaction_response_is_chunked(harness, monkeypatch):
     monkeypatch.setattr(key_reads, "SHORT_BYTES", 100)
     for number in range(20):
@@ -259,6 +261,7 @@ def test_large_transaction_response_is_chunked(harness, monkeypatch):
 
 
 @pytest.mark.usefixtures("_small_steps")
+@pytest.mark.source_only("patches compiled code")
 def test_transaction_response_over_the_size_limit_is_rejected(harness, monkeypatch):
     for number in range(20):
         put(harness, b"%d" % number, b"value")
@@ -271,6 +274,7 @@ def test_transaction_response_over_the_size_limit_is_rejected(harness, monkeypat
 
 
 @pytest.mark.usefixtures("_small_steps")
+@pytest.mark.source_only("patches compiled code")
 def test_large_delete_returns_all_previous_values(harness):
     for number in range(9):
         put(harness, b"%d" % number, b"value")
@@ -312,7 +316,7 @@ def test_unknown_fields_do_not_reach_the_log(harness):
         pb.PutRequest(key=b"a").SerializeToString() + b"\xfa\x01\x03new"
     )
     harness.start("Put", request)
-    ((_, _, body),) = harness.member.proposals
+    (body,) = harness.member.proposals
     assert b"new" not in body
 
 
@@ -327,7 +331,7 @@ def test_unknown_fields_of_a_conditional_put_do_not_reach_the_log(harness, place
     parts = txn, compare, success, success.request_put, failure, failure.request_range
     parts[place].MergeFromString(b"\xfa\x01\x03new")
     harness.start("Txn", txn)
-    ((_, _, body),) = harness.member.proposals
+    (body,) = harness.member.proposals
     assert b"new" not in body
 
 
@@ -336,15 +340,14 @@ def test_unavailable_member_errors_are_translated_to_v3_errors(harness):
         harness.start("Put", pb.PutRequest(key=b"a")),
         harness.start("Range", pb.RangeRequest(key=b"a")),
     ]
-    harness.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+    harness.member.time_out()
     assert [item for (item,) in outcomes] == [rpc_errors.TIMEOUT] * 2
-    harness.member.rejection = Unavailable(
-        UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
-    )
+    harness.member.reject_requests(UnavailableReason.TOO_MANY_REQUESTS)
     assert put(harness, b"a") is rpc_errors.TOO_MANY_REQUESTS
 
 
 @pytest.mark.usefixtures("_small_steps")
+@pytest.mark.source_only("patches compiled code")
 def test_canceling_a_large_response_stops_its_encoding(harness):
     for number in range(50):
         put(harness, b"%d" % number)
@@ -365,8 +368,8 @@ def test_internal_error_is_not_translated_to_an_rpc_error(harness):
     failures = []
     put_ = harness.rpcs["/etcdserverpb.KV/Put"].invoke
     put_(Caller(), pb.PutRequest(key=b"a")).addErrback(failures.append)
-    harness.member.fail(ZeroDivisionError("ours"))
-    assert failures[0].check(ZeroDivisionError)
+    harness.member.fail_write(KvdError("ours"))
+    assert failures[0].type is KvdError
 
 
 def test_large_range_result_is_not_copied_before_it_is_sent(harness):
@@ -423,6 +426,7 @@ def send_expensive_txn(harness, monkeypatch):
     return send_request
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_other_writes_run_between_expensive_transactions(harness, send_expensive_txn):
     responses = [send_expensive_txn(address) for address in "aaaab"]
     written = []
@@ -436,32 +440,38 @@ def test_other_writes_run_between_expensive_transactions(harness, send_expensive
     assert all(response.called for response in responses)
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_canceling_an_expensive_transaction_does_not_admit_the_next_one_early(
     harness, send_expensive_txn
 ):
     for _ in range(9):
         response = send_expensive_txn("a")
         response.addErrback(lambda failure: failure.trap(CancelledError))
+        harness.member.send_proposals()
         response.cancel()
     send_expensive_txn("b")
     harness.clock.advance(0)
-    assert len(harness.member.proposals) == 1
+    assert not harness.member.proposals
     harness.member.iterate()
     harness.clock.advance(0)
     assert len(harness.member.proposals) == 1
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_late_failure_of_a_canceled_transaction_leaves_no_unhandled_error(
-    harness, send_expensive_txn
+    harness, send_expensive_txn, logged_failures
 ):
     response = send_expensive_txn("a")
     response.addErrback(lambda failure: failure.trap(CancelledError))
+    harness.member.send_proposals()
     response.cancel()
-    ((waiting, _, _),) = harness.member.proposals
-    harness.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
-    assert not isinstance(waiting.result, Failure)
+    harness.member.time_out()
+    del response
+    gc.collect()  # A Deferred logs its unhandled error when it is freed.
+    assert not logged_failures
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_oversized_expensive_transaction_does_not_block_the_next_one(
     harness, send_expensive_txn
 ):
@@ -474,17 +484,19 @@ def test_oversized_expensive_transaction_does_not_block_the_next_one(
     assert failures[0].value.rejection == rpc_errors.REQUEST_TOO_LARGE
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_failed_expensive_transaction_does_not_block_the_next_one(
     harness, send_expensive_txn
 ):
     lost = send_expensive_txn("a")
     lost.addErrback(lambda failure: failure.trap(RequestRejected))
     send_expensive_txn("b")
-    harness.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
+    harness.member.time_out()
     harness.clock.advance(0)
     assert len(harness.member.proposals) == 1
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_a_write_whose_response_is_too_large_is_reported_as_applied(
     harness, monkeypatch
 ):

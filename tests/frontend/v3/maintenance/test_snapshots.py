@@ -125,7 +125,6 @@ def finish_snapshot(harness, outlet):
     return BoltReader(data).buckets
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_snapshot_contains_all_of_etcds_buckets(harness):
     apply(harness, lease_grant=pb.LeaseGrantRequest(ID=-7, TTL=60))
     apply(harness, lease_grant=pb.LeaseGrantRequest(ID=7, TTL=60))
@@ -164,7 +163,6 @@ def test_snapshot_contains_all_of_etcds_buckets(harness):
     assert found[b"meta"][b"consistent_index"] == (7).to_bytes(8, "big")
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_snapshot_omits_compacted_revisions(harness):
     for value in (b"1", b"2", b"3"):
         put(harness, b"a", value)
@@ -181,7 +179,6 @@ def test_snapshot_omits_compacted_revisions(harness):
         ]
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_snapshot_is_sent_with_backpressure(harness):
     for number in range(100):
         put(harness, b"%d" % number, b"x" * 10_000)
@@ -193,7 +190,6 @@ def test_snapshot_is_sent_with_backpressure(harness):
     assert len(finish_snapshot(harness, outlet)[b"key"]) == 100
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_concurrent_snapshots_wait_for_memory_instead_of_failing(harness):
     put(harness, b"a", b"x" * 100_000)
     with harness.client("10.0.0.1"):
@@ -204,7 +200,6 @@ def test_concurrent_snapshots_wait_for_memory_instead_of_failing(harness):
         finish_snapshot(harness, outlet)
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_slow_snapshot_times_out(harness):
     """Otherwise a client that does not read would pin compacted history forever."""
     put(harness, b"a", b"x" * 100_000)
@@ -222,7 +217,6 @@ def test_slow_snapshot_times_out(harness):
     assert harness.v3.watchers.oldest_watchable_revision == 3
 
 
-@pytest.mark.source_only("uses a fake node")
 @pytest.mark.parametrize("responses", [0, 1, 5])
 def test_canceled_snapshot_sends_nothing_more(harness, responses):
     for number in range(50):
@@ -239,7 +233,6 @@ def test_canceled_snapshot_sends_nothing_more(harness, responses):
     assert (len(outlet.responses), outlet.ends) == (sent, [])
 
 
-@pytest.mark.source_only("uses a fake node")
 def test_internal_error_ends_the_snapshot_call(harness, monkeypatch, logged_failures):
     put(harness, b"a")
     for method in ("compute_layout", "pages"):

@@ -25,8 +25,6 @@ from kvd.store.state_machine import run_to_completion
 from tests.frontend.v3.outlet import Outlet
 from tests.frontend.v3.watch.harness import WatchHarness
 
-pytestmark = pytest.mark.source_only("uses a fake node")
-
 
 @pytest.fixture
 def harness():
@@ -345,6 +343,7 @@ def test_prev_kv_is_delivered_even_if_a_compaction_follows(
     assert harness.v3.size == harness.v3.live_size
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_events_are_encoded_once_for_all_watchers_with_and_without_prev_kv(
     harness, monkeypatch
 ):
@@ -402,6 +401,7 @@ def _short_responses(monkeypatch):
 
 
 @pytest.mark.usefixtures("_short_responses")
+@pytest.mark.source_only("patches compiled code")
 def test_large_response_is_fragmented_if_the_client_requests_it(harness):
     harness.watch(b"a", b"\0", fragment=True)
     harness.take_responses()
@@ -412,6 +412,7 @@ def test_large_response_is_fragmented_if_the_client_requests_it(harness):
 
 
 @pytest.mark.usefixtures("_short_responses")
+@pytest.mark.source_only("patches compiled code")
 def test_long_event_history_is_split_into_responses_at_revision_boundaries(harness):
     """Each header shows the watcher's position, and a large revision stays whole."""
     for keys in (b"ab", b"cd", b"efghijkl", b"m", b"n"):
@@ -432,6 +433,7 @@ def test_long_event_history_is_split_into_responses_at_revision_boundaries(harne
 
 
 @pytest.mark.usefixtures("_short_responses")
+@pytest.mark.source_only("patches compiled code")
 def test_watch_response_is_fragmented_only_if_a_single_revision_is_too_large(harness):
     for keys in (b"ab", b"cdefg", b"h"):
         harness.put(*[bytes((key,)) for key in keys], value=b"x" * 15)
@@ -508,6 +510,7 @@ def test_single_large_event_is_never_fragmented(harness):
 
 
 @pytest.mark.usefixtures("_long_revisions")
+@pytest.mark.source_only("patches compiled code")
 def test_later_watch_responses_do_not_overtake_a_large_one_being_encoded(harness):
     harness.watch(b"a", b"\0")
     harness.take_responses()
@@ -529,6 +532,7 @@ def test_later_watch_responses_do_not_overtake_a_large_one_being_encoded(harness
 
 
 @pytest.mark.usefixtures("_long_revisions")
+@pytest.mark.source_only("patches compiled code")
 def test_large_revision_is_filtered_incrementally(harness, monkeypatch):
     checks = []
     monkeypatch.setattr(
@@ -546,6 +550,7 @@ def test_large_revision_is_filtered_incrementally(harness, monkeypatch):
 
 
 @pytest.mark.usefixtures("_long_revisions")
+@pytest.mark.source_only("patches compiled code")
 def test_watcher_canceled_while_its_events_are_being_encoded_gets_no_events(harness):
     harness.watch(b"a", b"\0")
     harness.take_responses()
@@ -557,6 +562,7 @@ def test_watcher_canceled_while_its_events_are_being_encoded_gets_no_events(harn
 
 
 @pytest.mark.usefixtures("_long_revisions")
+@pytest.mark.source_only("patches compiled code")
 def test_client_that_stops_reading_while_events_are_encoded_still_gets_them_all(
     harness,
 ):
@@ -671,6 +677,7 @@ def test_repeated_internal_error_does_not_crash_the_member(harness, logged_failu
 
 
 @pytest.mark.usefixtures("_long_revisions")
+@pytest.mark.source_only("patches compiled code")
 def test_failed_encoding_of_a_large_revision_ends_the_call_and_its_backpressure(
     harness, logged_failures, monkeypatch
 ):
@@ -683,6 +690,7 @@ def test_failed_encoding_of_a_large_revision_ends_the_call_and_its_backpressure(
     assert harness.service.backpressure.expected_bytes == 0
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_internal_error_while_sending_past_events_ends_the_affected_watch_streams(
     harness, logged_failures, monkeypatch
 ):
@@ -759,6 +767,7 @@ def checks(monkeypatch):
     return counted
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_progress_requests_for_many_watchers_share_one_response(harness, checks):
     for _ in range(10):
         harness.watch()
@@ -773,6 +782,7 @@ def test_progress_requests_for_many_watchers_share_one_response(harness, checks)
     assert len(checks) == 11
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_progress_response_waits_for_a_watcher_that_falls_behind_in_the_meantime(
     harness, checks
 ):
@@ -798,6 +808,7 @@ def test_progress_response_waits_for_a_watcher_that_falls_behind_in_the_meantime
     assert progress == (-1, "progress 2")
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_pending_progress_request_rechecks_only_the_watcher_that_is_behind(
     harness, checks
 ):
@@ -810,6 +821,7 @@ def test_pending_progress_request_rechecks_only_the_watcher_that_is_behind(
     assert checks == [4] * 10
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_many_watchers_are_canceled_in_batches(harness, checks):
     for _ in range(5):
         harness.watch()
@@ -819,6 +831,7 @@ def test_many_watchers_are_canceled_in_batches(harness, checks):
     assert harness.service.watcher_count == 0
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_progress_notifications_are_sent_in_batches(harness, checks, monkeypatch):
     for _ in range(5):
         harness.watch(progress_notify=True)
