@@ -75,7 +75,7 @@ class Viewer:
         """Return the disjoint v3 key ranges that the user may read, in order."""
         if not self._member.v3.accounts.enabled or (self.v3 and self.v3.is_root):
             return [EVERYTHING]
-        return list(self.v3.read.intersect_range(EVERYTHING)) if self.v3 else []
+        return self.v3.read.intervals() if self.v3 else []
 
 
 async def authenticate_viewer(port: ClientPort, request: Request) -> Viewer:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
 from kvd.base.sorted_map import SortedMap
-from kvd.store.mvcc.intervals import EVERYTHING, Interval, interval
+from kvd.store.mvcc.intervals import Interval, interval
 from kvd.store.mvcc.leases import Lease
 from kvd.store.protobuf import messages as pb
 
@@ -50,24 +50,15 @@ class KeyRanges:
 
     def contains_all_ranges(self, other: KeyRanges) -> bool:
         """True if these key ranges contain every key of ``other``."""
-        return all(
-            self.contains_range(key_range)
-            for key_range in other.intersect_range(EVERYTHING)
-        )
+        return all(self.contains_range(key_range) for key_range in other.intervals())
 
-    def intersect_range(self, key_range: Interval) -> Iterator[Interval]:
-        """
-        Yield the parts of ``key_range`` that these ranges cover, in ascending order.
-        """
-        start, end = key_range
-        for at in range(max(0, bisect_right(self._starts, start) - 1), self.size):
-            first, last = max(self._starts[at], start), self._ends[at]
-            if end is not None:
-                if first >= end:
-                    return
-                last = end if last is None else min(last, end)
-            if last is None or first < last:
-                yield first, last
+    def intervals(self) -> list[Interval]:
+        """Return the disjoint ranges that are not empty, in ascending order."""
+        return [
+            (start, end)
+            for start, end in zip(self._starts, self._ends, strict=True)
+            if end is None or start < end
+        ]
 
     def contains_all_keys(self, keys: SortedMap[bytes, None]) -> bool:
         """
@@ -222,16 +213,14 @@ def _allows_put(
     )
 
 
-def _allows_range_write(
+def _allows_delete_range(
     permissions: UserPermissions,
-    request: Any,  # noqa: ANN401 -- any request with a key
+    request: pb.DeleteRangeRequest,
     _leases: LeaseAccessChecker,
 ) -> bool:
-    """Check a request's ``key``, and ``range_end`` and ``prev_kv`` if it has them."""
-    key_range = interval(request.key, getattr(request, "range_end", b""))
+    key_range = interval(request.key, request.range_end)
     return permissions.write.contains_range(key_range) and (
-        not getattr(request, "prev_kv", False)
-        or permissions.read.contains_range(key_range)
+        not request.prev_kv or permissions.read.contains_range(key_range)
     )
 
 
@@ -297,7 +286,7 @@ def _allows_lease_time_to_live(
 _ENTRY_RULES: Final[dict[str, _Rule]] = {
     "any_user": lambda _permissions, _request, _leases: True,
     "same_user": lambda caller, request, _: request.user == caller.user,
-    "write_range": _allows_range_write,
+    "write_range": _allows_delete_range,
     "use_lease": _allows_lease_use,
     "put": _allows_put,
     "txn": _allows_txn,

@@ -78,17 +78,13 @@ def test_bulk_key_permission_check_matches_checking_each_key(granted, requested)
     )
 
 
-@given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends, st.lists(keys))
-def test_intersecting_a_key_range_with_granted_ranges_gives_its_permitted_parts(
-    granted, first, end, requested
-):
-    parts = list(KeyRanges(granted).intersect_range((first, end)))
+@given(st.lists(st.tuples(keys, ends), max_size=6), st.lists(keys))
+def test_granted_ranges_are_listed_in_order_and_without_overlap(granted, requested):
+    parts = KeyRanges(granted).intervals()
     assert parts == sorted(parts, key=lambda part: part[0])
     assert all(stop is None or start < stop for start, stop in parts)
     for key in requested:
-        is_in = contains((first, end), key) and any(
-            contains(item, key) for item in granted
-        )
+        is_in = any(contains(item, key) for item in granted)
         assert sum(contains(part, key) for part in parts) == is_in
 
 
