@@ -78,6 +78,7 @@ def put(request):
         (klein_host("/"), "", "xx/v2/keys/private/a"),
         (SegmentGuard, "/kvd", "/kvd/v2%2Fkeys/private/a"),
         (SegmentGuard, "/kvd", "/kvd/v2/keys%2Fprivate/a"),
+        (SegmentGuard, "/kvd", "/kvd/v2/keys%2fprivate/a"),
     ],
 )
 def test_ambiguous_path_cannot_pass_the_hosts_guard(put, host, mount, target):

@@ -263,6 +263,13 @@ def test_expired_backup_is_kept_unless_two_later_ones_pass_verification(
     assert list(delete_expired(store, CLAIM.id, 100, {})) == []
 
 
+def test_last_good_timeline_before_the_cutoff_is_kept_if_the_next_is_unusable(store):
+    oldest, _ = stored(store, 10, 20), stored(store, 30, 40)
+    stored(store, 50, 200, has_base=False)
+    stored(store, 200, 300)
+    assert list(delete_expired(store, CLAIM.id, 100, {})) == [oldest]
+
+
 def test_timeline_is_downloaded_once_for_several_deletions(store):
     names, defects = [stored(store, it, it + 10) for it in (10, 20, 30, 40)], {}
     assert list(delete_expired(store, CLAIM.id, 21, defects)) == names[:1]
@@ -293,3 +300,10 @@ def test_claims_older_than_every_timeline_are_deleted_except_the_last(store):
     store.put(DIRECTORY, CLAIM._replace(id="0001.00000000.a").name, b"")
     list(delete_expired(store, CLAIM.id, 100, {}))
     assert store.list_objects(DIRECTORY) == [CLAIM.name]
+
+
+def test_unusable_expired_timeline_does_not_count_as_the_second_good_one(store):
+    stored(store, 10, 20)
+    stored(store, 30, 40, has_base=False)
+    stored(store, 50, 200)
+    assert list(delete_expired(store, CLAIM.id, 100, {})) == []

@@ -458,3 +458,23 @@ def test_key_that_was_deleted_twice_is_listed_after_its_first_tombstone_is_freed
     assert subject.v3.reader.store.log.first == revision
     (found,), _ = subject.range(b"a", b"z", revision=revision)
     assert found.value == b"second"
+
+
+def test_old_tombstone_can_be_freed_while_its_key_is_being_deleted_again(subject):
+    keys = [b"%04d" % number for number in range(1500)]
+    subject.put(keys[0])
+    subject.delete(keys[0])
+    for key in keys:
+        subject.put(key)
+    before = subject.v3.revision
+    subject.compact(before)
+    publish(subject)
+    deletion = pb.DeleteRangeRequest(key=b"0", range_end=b"\0")
+    body = pb.Request(delete_range=deletion).SerializeToString()
+    for _ in subject.v3.apply(index=1, time_ns=0, body=body).steps:
+        if subject.v3._store.deleted.get(keys[0]) == before + 1:
+            subject.collect_all_garbage()
+    for _ in range(3000):  # A read of a recent revision would use the change log.
+        subject.put(b"other")
+    found, _ = subject.range(b"0", b"0002", revision=before)
+    assert [kv.key for kv in found] == keys[:2]

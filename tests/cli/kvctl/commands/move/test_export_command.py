@@ -113,6 +113,8 @@ def test_v3_pages_are_read_at_one_revision(transfers):
     def on_request(_):
         if len(transfers.sent) == 2:
             transfers.v3.delete(names[-1])
+        if len(transfers.sent) == 3:  # The deletion must precede the second page.
+            transfers.member.delay_next(1)
 
     transfers.on_request = on_request
     assert keys(transfers.run("--api 3 export -")) == names
