@@ -19,6 +19,7 @@ from kvd.server.service import KvdService
 from kvd.store.membership.directory_ids import InitialMembers
 from kvd.store.membership.feature_level import NEWEST
 from kvd.testing.disk import SimulatedDisk
+from tests.support import clock_steps
 
 CONFIG = Config(
     data_dir="/data",
@@ -193,11 +194,7 @@ class MemberHarness:
 
     def run_next_call(self):
         """Run only the next scheduled call, unlike ``advance``, which runs all."""
-        clock = self.reactor
-        clock.rightNow = max(clock.rightNow, clock.calls[0].getTime())
-        call = clock.calls.pop(0)
-        call.called = 1
-        call.func(*call.args, **call.kw)
+        clock_steps.run_next_call(self.reactor)
 
     def stop(self):
         ended = []

@@ -23,6 +23,7 @@ from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import framed
 from tests.net.http2.wire import block
 from tests.server.harness import CONFIG, MemberHarness
+from tests.support import clock_steps
 from tests.support.client_port import Client, parse_responses
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -52,14 +53,9 @@ class Member:
 
     def iterate(self) -> bool:
         """Run one reactor iteration, and return whether anything happened."""
-        now, calls = self.clock.seconds(), self.clock.calls
-        due = [call for call in calls if call.getTime() <= now]
+        due = clock_steps.due_calls(self.clock)
         were_active = [client.exchange() for client in self.clients]
-        for call in due:
-            if call.active():
-                calls.remove(call)
-                call.called = 1
-                call.func(*call.args, **call.kw)
+        clock_steps.run_calls(self.clock, due)
         self.peak_bytes = max(self.peak_bytes, self.ledger.used_bytes)
         return bool(due) or any(were_active)
 

@@ -5,6 +5,7 @@ from twisted.internet.task import Clock
 from kvd.base.after_reading import AfterReading
 from kvd.config import Config
 from kvd.net.admission.control import AdmissionControl
+from tests.support import clock_steps
 
 MIB = 1 << 20
 BUDGET = 64 * MIB
@@ -60,11 +61,7 @@ class Harness:
     def iterate(self, count=1):
         """Run the calls that are due, but not those that they schedule."""
         for _ in range(count):
-            for call in list(self.clock.calls):
-                if call.getTime() <= self.clock.seconds() and call.active():
-                    self.clock.calls.remove(call)
-                    call.called = 1
-                    call.func(*call.args, **call.kw)
+            clock_steps.run_iteration(self.clock)
 
     def wait(self, seconds):
         self.clock.pump([1.0] * seconds)
