@@ -1,4 +1,8 @@
-"""Reacts to a full or stuck local disk (``docs/design/failover.rst``)."""
+"""
+Reacts to a full or stuck local disk.
+
+The table in ``docs/design/failover.rst``, Disk states, defines the states.
+"""
 
 from __future__ import annotations
 
@@ -62,13 +66,13 @@ class DiskHealth:
         self._snapshots = snapshots
         self._transfer = transfer
         self._on_stall_changed = on_stall_changed
-        self._was_overdue = False
-        self._is_stuck = False
+        self._was_write_slow = False
+        self._was_write_stuck = False
         self._logged_no_successor = False
         self._next_transfer = 0.0
         self._next_snapshot_transfer = 0.0
         self._next_snapshot_warning = 0.0
-        self._fit_to_lead_at = 0.0
+        self._should_resign_since = 0.0
         self._commit_index = 0
         self._committed_at = 0.0  # also when nothing was waiting to be committed
         self.stall: UnavailableReason | None = None
@@ -82,40 +86,49 @@ class DiskHealth:
     def tick(self) -> None:
         """Check the free space and the duration of the WAL write in flight."""
         seconds = self._driver.wal_write_seconds
-        is_overdue = seconds > self._settings.election_timeout_seconds
-        is_low = self._disk_space.is_low
+        is_write_slow = seconds > self._settings.election_timeout_seconds
+        is_space_low = self._disk_space.is_low
         # This is stricter than the condition for resigning, so that a new leader does
         # not resign again soon.
-        self._raft.report_disk_health(writable=not is_low and not is_overdue)
+        self._raft.report_disk_health(writable=not is_space_low and not is_write_slow)
         # After a process pause, one tick may run before the write's completion does.
-        is_stalled = (
-            is_overdue and self._was_overdue and self._raft.is_held_back_by_disk
+        is_member_stalled = (
+            is_write_slow and self._was_write_slow and self._raft.is_held_back_by_disk
         )
-        self._was_overdue = is_overdue
-        is_stuck = is_stalled or seconds > self._settings.request_timeout_seconds
-        if is_stuck and not self._is_stuck and not self._driver.is_wal_full:
+        self._was_write_slow = is_write_slow
+        is_write_stuck = (
+            is_member_stalled or seconds > self._settings.request_timeout_seconds
+        )
+        if (
+            is_write_stuck
+            and not self._was_write_stuck
+            and not self._driver.is_wal_full
+        ):
             _log.error(
                 "a write to the WAL has been in progress for {seconds:.0f} s; check "
                 "the disk",
                 seconds=seconds,
             )
-        self._is_stuck = is_stuck
+        self._was_write_stuck = is_write_stuck
         if self._disk_space.is_dropping_entries and self._raft.is_held_back_by_disk:
-            is_stalled = True
-        self._set_stalled(is_stalled)
+            is_member_stalled = True
+        self._set_stalled(is_member_stalled)
         now, commit = self._clock.seconds(), self._raft.commit
         if commit != self._commit_index or commit == self._raft.log.last:
             self._commit_index, self._committed_at = commit, now
-        blocks_change = is_overdue and self._driver.change_gate.is_holding
-        is_unfit = (
-            self._check_snapshot_space(now) or is_low or is_stuck or blocks_change
+        blocks_change = is_write_slow and self._driver.change_gate.is_holding
+        should_resign = (
+            self._check_snapshot_space(now)
+            or is_space_low
+            or is_write_stuck
+            or blocks_change
         )
-        if self._raft.role is not RaftRole.LEADER or not is_unfit:
+        if self._raft.role is not RaftRole.LEADER or not should_resign:
             self._logged_no_successor = False
-            self._fit_to_lead_at = now
+            self._should_resign_since = now
         # Disks often fail together, so give the followers time to report theirs.
-        elif now - self._fit_to_lead_at > self._settings.election_timeout_seconds:
-            self._resign(now, can_save=not is_overdue)
+        elif now - self._should_resign_since > self._settings.election_timeout_seconds:
+            self._resign(now, can_save=not is_write_slow)
 
     def _set_stalled(self, is_stalled: bool) -> None:
         is_full = self._driver.is_wal_full or self._disk_space.is_dropping_entries
