@@ -63,6 +63,8 @@ class MembershipTracker:
         self._reporters: Counter[int] = Counter()
         self._left = False
         self._leaderless_ticks = 0
+        self._bootstrap_size = context.settings.bootstrap_size
+        self._has_logged_growth = False
         self.is_leaving = False
 
     def sync_members(self) -> None:
@@ -115,6 +117,25 @@ class MembershipTracker:
         self._leaderless_ticks = 0 if self._raft.leader else self._leaderless_ticks + 1
         if self._leaderless_ticks % REPEAT_TICKS == LEADERLESS_TICKS:
             self._log_missing_quorum()
+        self._check_growth()
+
+    def _check_growth(self) -> None:
+        """Warn once if the cluster has more members than ``initial-cluster`` lists."""
+        size = len(self._peers) + 1
+        if self._has_logged_growth or not 0 < self._bootstrap_size < size:
+            return
+        if self._raft.has_unapplied_config_change:  # The log is still being replayed.
+            return
+        self._has_logged_growth = True
+        _log.warn(
+            "the cluster has {size} members, but initial-cluster lists {listed}. Set "
+            "initial-cluster-state: existing on this member, and list all members in "
+            "initial-cluster. Otherwise, a start without its data can create a second, "
+            "empty cluster (docs/operations/cluster-setup.rst, After the cluster has "
+            "grown)",
+            size=size,
+            listed=self._bootstrap_size,
+        )
 
     def _log_missing_quorum(self) -> None:
         """Log the unreachable voters if too few are connected to form a quorum."""
