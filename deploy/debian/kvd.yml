@@ -5,7 +5,8 @@ data-dir: /var/lib/kvd/data
 
 # This is a single-member cluster for local clients. For three machines or for TLS, copy a
 # file from /usr/share/doc/kvd/conf/machines or machines-tls before you first start kvd.
-# The initial-* options bootstrap the cluster and are ignored afterward.
+# The initial-* options apply whenever the member has no data. If you add members, list them
+# all in initial-cluster, and set initial-cluster-state: existing.
 listen-client-urls: http://127.0.0.1:2379
 advertise-client-urls: http://127.0.0.1:2379
 listen-peer-urls: http://127.0.0.1:2380

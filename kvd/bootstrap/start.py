@@ -36,6 +36,7 @@ from kvd.bootstrap.identity import (
 from kvd.bootstrap.join import ClusterJoiner
 from kvd.bootstrap.option_checks import bootstrap_problems
 from kvd.bootstrap.peer_url_check import PeerUrlCheck, resolve_host
+from kvd.bootstrap.sole_member import listen_for_peers, listening_seconds
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.listeners.listeners import ListenerGroup
@@ -69,11 +70,14 @@ class Bootstrap:
             the cluster state is existing -> join, if the cluster lists this member
             there are other initial members -> wait for all of them, then bootstrap,
                                              unless one reports that data was lost
-            otherwise                    -> bootstrap a single-member cluster
+            otherwise                    -> bootstrap a single-member cluster, unless
+                                             a running cluster dials this member
 
     :param derive_member_id: computes a member ID from peer URLs and the cluster token.
     :param feature_level_max: the highest feature level that this member supports.
     :param on_waiting: called with a description of what the member is waiting for.
+    :param listening_seconds: returns how long to listen for peers before bootstrapping
+        a single-member cluster.
     """
 
     _log = ClassLogger()
@@ -86,6 +90,7 @@ class Bootstrap:
     _member_id_of: Callable[[Iterable[str], str], int] = derive_member_id
     _feature_level_max: int = NEWEST
     _on_waiting: Callable[[str], None] = lambda _: None
+    _listening_seconds: Callable[[Config], float] = listening_seconds
     # The bootstrap step in progress, kept so that it can be canceled.
     _pending_step: Deferred[Any] | None = attrs.field(default=None, init=False)
     _is_canceled: bool = attrs.field(default=False, init=False)
@@ -303,6 +308,8 @@ class Bootstrap:
                 "start; restore the previous value, or delete the data directory to "
                 "start over"
             )
+        if len(members) == 1:
+            await self._listen_for_peers(identity, opened.persistence)
         agreed = await self._agree_with_initial_members(
             identity, members, opened.persistence
         )
@@ -331,6 +338,43 @@ class Bootstrap:
             raise CancelledError
         self._pending_step = waiting = Deferred.fromCoroutine(step)
         return await waiting
+
+    async def _listen_for_peers(self, identity: Identity, persistence: Storage) -> None:
+        """Raise :class:`ExpectedByPeer` if a running cluster dials this sole member."""
+        seconds = self._listening_seconds(self._config)
+        if not seconds:
+            return
+        own_list = InitialMembers(
+            {identity.member_id: UNKNOWN}, self._feature_level_max
+        )
+        transport = self._start_transport(identity, (), own_list, persistence)
+        self._on_waiting("any cluster that expects a member at this address")
+        await self._run_cancellable(
+            listen_for_peers(self._reactor, seconds, lambda: transport.expected_by)
+        )
+
+    def _start_transport(
+        self,
+        identity: Identity,
+        members: Sequence[MemberRecord],
+        own_list: InitialMembers,
+        persistence: Storage,
+    ) -> BootstrapTransport:
+        """Respond to handshakes on the peer ports until :meth:`finish` is called."""
+        own = identity.member_id
+        transport = self._bootstrap_transport = BootstrapTransport(
+            connect=self._connect,
+            clock=self._reactor,
+            identity=PeerIdentity(
+                own, identity.cluster_id, own_list.directory_ids[own]
+            ),
+            urls={record.member_id: record.peer_urls for record in members},
+            initial_members=own_list,
+            persistence=persistence,
+        )
+        transport.start()
+        self._peer_ports.accept(transport.factory)
+        return transport
 
     async def _agree_with_initial_members(
         self,
@@ -370,16 +414,7 @@ class Bootstrap:
         )
         advertised_id = directory.directory_id if is_known else UNKNOWN
         own_list = InitialMembers({own: advertised_id}, self._feature_level_max)
-        transport = self._bootstrap_transport = BootstrapTransport(
-            connect=self._connect,
-            clock=self._reactor,
-            identity=PeerIdentity(own, identity.cluster_id, advertised_id),
-            urls={record.member_id: record.peer_urls for record in members},
-            initial_members=own_list,
-            persistence=persistence,
-        )
-        transport.start()
-        self._peer_ports.accept(transport.factory)
+        transport = self._start_transport(identity, members, own_list, persistence)
 
         async def save_and_announce(bootstrap_list: InitialMembers) -> None:
             await persistence.save_initial_members(bootstrap_list)

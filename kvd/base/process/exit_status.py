@@ -18,8 +18,8 @@ class ExitStatus(int):
     """
     Why a member or proxy had to stop, as an ``int`` that suits ``sys.exit``.
 
-    The value is 78 if the member was removed and must not be restarted, and 1
-    otherwise.
+    The value is 78 if the member must not be restarted, because it was removed or
+    would create a second cluster. Otherwise it is 1.
 
     :ivar reason: the cause, as in the server log.
 

@@ -30,10 +30,11 @@ from kvd.base.process.exit_status import ExitStatus, exit_after_shutdown
 from kvd.base.process.host import Embedded, Process, StallWatchdog
 from kvd.base.process.key_files import read_before_dropping_privileges
 from kvd.base.process.logs import log_startup_banner
+from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.base.reactor import Reactor
 from kvd.base.services import FunctionService, ServiceStack
 from kvd.config import Config
-from kvd.errors import ConfigError, KvdError
+from kvd.errors import ConfigError, ExpectedByPeer, KvdError
 from kvd.net.listeners.listeners import ListenerGroup
 from kvd.net.listeners.tls import TlsManager
 
@@ -217,7 +218,9 @@ class PortService(MultiService):
             self._log.critical("cannot start: {line}", line=line)
         if not lines:
             self._log.failure("cannot start because of an unexpected error", failure)
-        self._fail(ExitStatus(1, f"cannot start: {'; '.join(lines) or repr(error)}"))
+        status = EXIT_NO_RESTART if isinstance(error, ExpectedByPeer) else 1
+        reason = "; ".join(lines) or repr(error)
+        self._fail(ExitStatus(status, f"cannot start: {reason}"))
 
     def _describe_start_error(self, error: BaseException | None) -> Sequence[str]:
         """Return messages that explain a startup error, or none if it is unexpected."""

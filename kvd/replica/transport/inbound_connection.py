@@ -70,6 +70,7 @@ class HelloFields:
     :ivar directory_id: the sender's data directory ID, or 0 if it sent none.
     :ivar expected_directory_id: the expected member's data directory ID, or 0 if the
         sender does not know it.
+    :ivar address: where the connection came from, for the server log.
     """
 
     cluster_id: int
@@ -78,6 +79,7 @@ class HelloFields:
     purpose: ConnectionPurpose
     directory_id: int = 0
     expected_directory_id: int = 0
+    address: str = ""
 
 
 @attrs.frozen
@@ -281,6 +283,7 @@ class InboundConnection(MessageConnection):
             purpose=purpose,
             directory_id=values["folder"] or 0,
             expected_directory_id=values["expected_folder"] or 0,
+            address=self.address,
         )
         problem = self._listener.check_hello(hello)
         if problem is not None:

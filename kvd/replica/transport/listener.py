@@ -89,6 +89,7 @@ class PeerListener:
     :param bootstrapped: called if this member knows no peers, and a dialer expects it
         to have a different data directory ID. With None, this is not checked.
     :param version: returns the body of ``/version``, or nothing if it is unknown.
+    :param on_hello: called with each Hello, even if it is then rejected.
     :ivar handle_status_request: serves ``Survey`` requests. With None, they are
         declined.
     """
@@ -109,6 +110,7 @@ class PeerListener:
     _handle_rpc: Callable[[bytes, bytes], Deferred[bytes]] | None = None
     _bootstrapped: Callable[[str], None] | None = None
     _version: Callable[[], bytes] = bytes
+    _on_hello: Callable[[HelloFields], None] = lambda _: None
     handle_status_request: Callable[[bytes], bytes] | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -178,6 +180,7 @@ class PeerListener:
         """
         Validate a Hello handshake. Return the rejection, or None to accept the peer.
         """
+        self._on_hello(hello)
         ours = self.identity
         if hello.cluster_id != ours.cluster_id:
             return HelloRejection(

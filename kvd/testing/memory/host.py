@@ -61,6 +61,10 @@ class MemoryService(KvdService):
             clock=reactor, interval_seconds=_HOUR, limit_seconds=_HOUR
         )
         self._host = host
+        if len(host.simulation.hosts) == 1:  # There is no peer to listen for.
+            self._bootstrap = attrs.evolve(
+                self._bootstrap, listening_seconds=lambda _: 0.0
+            )
 
     @property
     def parts(self) -> Components | None:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from kvd.bootstrap.sole_member import listening_seconds
 from kvd.errors import ConfigError
 from kvd.server.options.load import load
 
@@ -41,6 +42,17 @@ def test_every_source_overrides_an_image_default_without_a_warning(source):
     loaded = load_in_image(**SOURCES[source])
     assert loaded.config.data_dir == "/own"
     assert "data-dir" not in str(loaded.warnings)
+
+
+def test_image_without_settings_bootstraps_without_listening_for_peers():
+    assert listening_seconds(load_in_image().config) == 0
+
+
+@pytest.mark.parametrize("file", ["name: m1", "listen-peer-urls: http://0.0.0.0:2380"])
+def test_image_that_may_get_peers_advertises_its_address_and_listens_for_them(file):
+    config = load_in_image(file).config
+    assert config.initial_advertise_peer_urls == ("http://10.0.0.1:2380",)
+    assert listening_seconds(config) == 6
 
 
 def test_client_tls_options_secure_the_default_client_port():
