@@ -16,6 +16,7 @@ from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
 from kvd.replica.storage.live_view import LiveDataDirView
 from kvd.replica.storage.recovery import NO_SNAPSHOT, reconcile_snapshot_with_wal
 from kvd.replica.storage.replay import WalReplay
+from kvd.replica.storage.second_wal import has_second_wal
 from kvd.replica.storage.segments import list_segments
 from kvd.replica.storage.snapshots import (
     READ_BYTES_MAX,
@@ -146,10 +147,17 @@ def _try_read_contents(
     try:
         identity = data.peek_identity()
         view.open_files()
-        return (yield from _assemble_contents(view, data, identity))
+        contents = yield from _assemble_contents(view, data, identity)
+        if has_second_wal(disk, data):
+            note = (
+                f"{data.default_wal_dir} holds a second WAL, which was ignored; check "
+                f"that the member uses {data.wal_dir}"
+            )
+            contents = attrs.evolve(contents, notes=(*contents.notes, note))
     except BaseException:
         view.close()
         raise
+    return contents
 
 
 def _assemble_contents(

@@ -202,6 +202,28 @@ def test_autopilot_recovers_a_member_whose_separate_wal_directory_is_corrupt(wai
     one_wal_is_corrupt(waiting, "/wal")
 
 
+def test_autopilot_keeps_data_whose_wal_was_not_moved_to_a_new_wal_dir():
+    cluster = running_cluster()
+    machine = cluster.machines[0]
+    machine.kill()
+    machine.options = {"wal_dir": "/wal"}
+    with pytest.raises(StorageError, match="must have only one"):
+        cluster.run(10)
+    assert not machine.disk.copies()
+
+
+def test_autopilot_replaces_a_member_that_has_no_wal_in_either_place():
+    cluster = running_cluster(wal_dir="/wal")
+    machine = cluster.machines[0]
+    machine.kill()
+    # The checks of rules 3 and 6 would take the damage for autopilot's work.
+    del cluster.directory_ids[machine.disk.member_ids.pop()]
+    machine.disk.remove(f"/wal/{segment_name(0, 1)}")
+    assert cluster.settle()
+    assert machine.disk.copies() == ["/data/set-aside/1"]
+    cluster.check_writes()
+
+
 def replace_with_directory(disk, path):
     disk.remove(path)
     disk.make_directory(path)
