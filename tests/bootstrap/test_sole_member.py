@@ -1,104 +1,20 @@
 """The first member of a grown cluster does not create a second one without its data."""
 
-from random import Random
-
 import pytest
 
 from kvd.bootstrap.sole_member import listening_seconds
 from kvd.config import Config
 from kvd.errors import ConfigError, ExpectedByPeer, PeerError
-from kvd.features.backup.data_dir_copy import create_data_dir_from_snapshot
 from kvd.net.listeners.listeners import endpoint
-from kvd.raft.messages import SnapshotMeta
-from kvd.replica.storage.data_dir import Identity, StorageSettings
+from kvd.replica.storage.data_dir import Identity
 from kvd.replica.transport.commands import ConnectionPurpose
 from kvd.replica.transport.outbound_connection import Dialer
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.server.components import node_settings
 from kvd.testing import InMemoryCluster
-from kvd.testing.disk import SimulatedDisk
-from kvd.testing.memory.member import Member
-from kvd.testing.memory.simulation import MemorySimulation
+from tests.bootstrap.growing_cluster import GrowingCluster, listed, wipe
 
 GROWTH_ADVICE = "Set initial-cluster-state: existing"
-
-
-def listed(*hosts):
-    return tuple((host.name, (host.peer_url,)) for host in hosts)
-
-
-def wipe(host):
-    """Kill a member, and give it an empty disk. Return the old one."""
-    host.kill()
-    old, host.disk = host.disk, SimulatedDisk(Random(0))
-    return old
-
-
-class GrowingCluster(InMemoryCluster):
-    """Three hosts, of which the first runs a single-member cluster with one key."""
-
-    def __init__(self):
-        self._simulation = MemorySimulation(3, seed=0, iterations_max=100_000)
-        self._clients, self._closed = [], False
-        self.hosts = self._simulation.hosts
-        self.members = tuple(Member(self._simulation, host) for host in self.hosts)
-        self.first, *self.others = self.hosts
-        self.first.options = {"initial_cluster": listed(self.first)}
-        self.start(self.first)
-        self.result_of(self.at(self.first).set("/old", "value"))
-
-    def at(self, host):
-        return self.client(self.members[self.hosts.index(host)])
-
-    def start(self, host, **options):
-        """Restart a member with more options. Raise the error that stops it, if any."""
-        usual, host.options = host.options, host.options | options
-        try:
-            self.members[self.hosts.index(host)].restart()
-        finally:
-            host.options = usual
-            self._simulation.problems.clear()
-
-    def join(self, host, members, **options):
-        wipe(host)
-        existing = {"initial_cluster_state": "existing"}
-        self.start(host, initial_cluster=listed(*members), **existing, **options)
-        self.advance(6)
-
-    def grow(self):
-        for size, host in enumerate(self.others, 2):
-            self.result_of(self.at(self.first).members.add([host.peer_url]))
-            self.join(host, self.hosts[:size])
-
-    def remove_first(self):
-        member_id = f"{self.first.parts.node.member_id:x}"
-        wipe(self.first)
-        self.advance(6)
-        self.result_of(self.at(self.others[0]).members.remove(member_id))
-        self.advance(1)
-
-    def restore_first(self):
-        parts = self.first.parts
-        meta = SnapshotMeta(parts.raft.applied_index, 1, parts.raft.configuration)
-        chunks = list(parts.applier.snapshot())
-        wipe(self.first)
-        create_data_dir_from_snapshot(
-            self.first.disk,
-            StorageSettings(data_dir="/data"),
-            meta=meta,
-            chunks=chunks,
-            identity=Identity(7, 8),
-            random_bytes=Random(0).randbytes,
-        )
-        self.start(self.first)
-
-    def force_first(self):
-        self.start(self.first, force_new_cluster=True)
-
-    def assert_first_keeps_serving(self):
-        self.advance(10)
-        client = self.at(self.first)
-        self.result_of(client.compare_and_swap("/old", "value", prev_value="value"))
 
 
 @pytest.fixture
@@ -149,11 +65,7 @@ def added_again(cluster):
 
 
 def beside_only_a_replica(cluster):
-    first, replica, _ = cluster.hosts
-    request = {"peerURLs": [replica.peer_url], "isLearner": True}
-    url = f"{first.url}/v3/cluster/member/add"
-    assert cluster.result_of(cluster.http.post(url, json=request)).code == 200
-    cluster.join(replica, [first, replica], read_replica=True)
+    cluster.add_learner(cluster.others[0], read_replica=True)
 
 
 @pytest.mark.parametrize(
@@ -186,7 +98,7 @@ def test_message_names_the_peer_and_lists_the_safest_remedy_first(cluster):
     wipe(cluster.first)
     with pytest.raises(
         ExpectedByPeer,
-        match=f"member {peer:x} .*10.0.0.2.*mounted.*data-dir.*existing.*remove {own:x}",
+        match=rf"{peer:x} .*10.0.0.2.*mounted.*data-dir.*existing.*remove {own:x}",
     ):
         cluster.start(cluster.first)
 
@@ -232,7 +144,7 @@ def test_existing_state_prevents_a_bootstrap_while_the_peers_are_down(cluster, c
     cluster.grow()
     for host in cluster.others:
         host.kill()
-    with pytest.raises(ConfigError, match="disk is mounted.*list the peer URLs"):
+    with pytest.raises(ConfigError, match=r"disk is mounted.*list the peer URLs"):
         cluster.join(cluster.first, cluster.hosts[:count])
 
 
@@ -259,7 +171,7 @@ def accuse(cluster, identity):
         expected=identity.member_id,
         purpose=ConnectionPurpose.MESSAGES,
     )
-    with pytest.raises(PeerError, match="not yet known|mismatch"):
+    with pytest.raises(PeerError, match=r"not yet known|mismatch"):
         cluster.result_of(hello)
 
 
