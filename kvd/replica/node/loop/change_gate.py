@@ -77,10 +77,14 @@ class ChangeGate:
         rejection: ConfigChangeRejection | None
         if raft.role is not RaftRole.LEADER or raft.term != held.term:
             rejection = ConfigChangeRejection.NO_LEADER
-        elif self._clock.seconds() > held.deadline:
-            rejection = ConfigChangeRejection.UNHEALTHY
         else:
             rejection = raft.validate_config_change(request.change)
+            if self._clock.seconds() > held.deadline:
+                rejection = rejection or ConfigChangeRejection.UNHEALTHY
+            elif rejection is ConfigChangeRejection.NOT_CAUGHT_UP:
+                # The learner had caught up when the change arrived. Wait for it, since
+                # the barrier and later writes can be over a tenth of a short log.
+                return
         if rejection is not None:
             self._held = None
             request.reject(rejection)

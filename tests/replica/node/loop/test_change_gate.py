@@ -9,6 +9,7 @@ from kvd.raft.messages import (
     EntryKind,
 )
 from kvd.replica.interfaces import AppliedResult
+from tests.bootstrap.growing_cluster import GrowingCluster
 from tests.replica.node.fakes import FakeCluster
 from tests.replica.node.node_helpers import put
 
@@ -68,3 +69,28 @@ def test_member_with_a_frozen_disk_can_be_removed(cluster):
     frozen = cluster.followers[0]
     frozen.disk.sync_seconds = FROZEN_SECONDS
     assert isinstance(cluster.result(remove(cluster.leader, frozen)), AppliedResult)
+
+
+@pytest.mark.parametrize("writes", [0, 5])
+@pytest.mark.parametrize("is_resumed", [True, False])
+def test_promotion_in_a_new_cluster_waits_for_a_learner_that_had_caught_up(
+    writes, is_resumed
+):
+    cluster = GrowingCluster()
+    first, learner, _ = cluster.hosts
+    cluster.add_learner(learner)
+    cluster.members[1].pause()
+    promotion = cluster.http.post(
+        f"{first.url}/v3/cluster/member/promote",
+        json={"ID": str(learner.parts.node.member_id)},
+    )
+    cluster.advance(0.05)
+    for _ in range(writes):
+        cluster.result_of(cluster.at(first).set("/key", "value"))
+    if is_resumed:
+        cluster.members[1].resume()
+
+    text = cluster.result_of(cluster.result_of(promotion).text())
+
+    assert ("in sync with leader" not in text) == is_resumed
+    assert len(first.parts.raft.configuration.voters) == 1 + is_resumed
