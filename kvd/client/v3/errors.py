@@ -22,7 +22,11 @@ class PermissionDenied(RequestRejected):
 
 
 class NoSpace(RequestRejected):
-    """The storage quota is exceeded. Writes fail until keys are deleted."""
+    """
+    The storage quota is exceeded. Writes fail until keys are deleted or it is raised.
+
+    With ``compact-near-quota: false``, and on etcd, the history must be compacted too.
+    """
 
 
 class AuthenticationFailed(RequestRejected):

@@ -62,12 +62,20 @@ class NoSpaceAlarm:
     Any member clears any alarm, because the one that raised it may be down, removed or
     too old to do so.
 
+    :param may_compact: whether the members compact the history near the quota.
     :ivar is_raising: whether this member's alarm has been proposed, but not applied.
     """
 
     def __init__(
-        self, node: Node, store: V3, limit: QuotaLimit, seconds: Callable[[], float]
+        self,
+        node: Node,
+        store: V3,
+        limit: QuotaLimit,
+        seconds: Callable[[], float],
+        *,
+        may_compact: bool,
     ) -> None:
+        self._may_compact: Final = may_compact
         self._node: Final = node
         self._store: Final = store
         self._limit: Final = limit
@@ -100,9 +108,16 @@ class NoSpaceAlarm:
             done()
 
         self.is_raising = True
+        remedy = "keys are deleted"
+        if not self._may_compact:
+            remedy = (
+                "the history is compacted (compact-near-quota is off, so deleting v3 "
+                "keys frees nothing until you run etcdctl compact)"
+            )
         _log.error(
             "the data has reached quota-backend-bytes ({size} of {quota} bytes), so "
-            "all members reject puts until keys are deleted or the quota is raised",
+            "all members reject puts until {remedy} or the quota is raised",
+            remedy=remedy,
             size=size,
             quota=quota,
         )
