@@ -54,6 +54,7 @@ Matches the environment variables that Kubernetes sets for each Service.
 
 For a Service named ``kvd``, they would be mistaken for kvd's options.
 """
+_VARIABLE: Final = "environment variable"
 _EXPERIMENTAL: Final = "experimental-"
 _DEFAULTS: Final = Config()
 _NO_PORTS: Final = dict.fromkeys(
@@ -228,7 +229,7 @@ class _SettingsCollector:
             name = rest.removeprefix("DEFAULT_") if is_default else rest
             name = name.lower().replace("_", "-")
             option = BY_NAME.get(current_option_name(name))
-            where = f"environment variable {variable}"
+            where = f"{_VARIABLE} {variable}"
             if option is not None and option.kvd_only and prefix == "ETCD":
                 self.has_unknown = True
                 # A cluster that was meant to have a password must not start open.
@@ -305,7 +306,7 @@ class _SettingsCollector:
             before = self.given.get(name)
             if given.is_default and before and (before.text or before.nested):
                 return
-            if before and "variable" in before.where and not before.is_default:
+            if before and _is_unexpected_override(before, given):
                 self.warnings.append(f"{name}: {given.where} overrides {before.where}")
             self.given[name] = given
         elif name in UNSUPPORTED_BY_NAME:
@@ -332,6 +333,13 @@ class _SettingsCollector:
                 f"option {name} is not supported and has no effect ({option.why}; "
                 f"{given.where})"
             )
+
+
+def _is_unexpected_override(before: Setting, given: Setting) -> bool:
+    """Return whether an override involves a variable, which is easily forgotten."""
+    if before.is_default or not before.text:
+        return False
+    return any(it.where.startswith(_VARIABLE) for it in (before, given))
 
 
 def parse_setting(kind: ValueType, given: Setting) -> object:

@@ -104,6 +104,15 @@ def test_flags_override_environment_which_overrides_file():
     )
 
 
+def test_variable_that_overrides_the_file_is_named_without_its_value():
+    environ = {"ETCD_DATA_DIR": "/secret", "KVD_NAME": "m1", "KVD_WAL_DIR": "/wal"}
+    (line,) = load_config("data-dir: /hidden\nwal-dir: ''", environ=environ).warnings
+    assert line.startswith("data-dir: environment variable ETCD_DATA_DIR overrides ")
+    assert line.endswith(":1")
+    assert "secret" not in line
+    assert "hidden" not in line
+
+
 @pytest.mark.parametrize("service", ["KVD", "KVD_CLIENT", "ETCD"])
 def test_environment_variables_set_by_a_kubernetes_service_cause_no_warning(service):
     links = {
@@ -239,6 +248,7 @@ def test_warnings_are_listed_after_the_errors():
             'warning: unknown option "namee" is ignored, did you mean name? '
             "(environment variable ETCD_NAMEE)"
         ),
+        "warning: max-wals: environment variable KVD_MAX_WALS overrides kvd.yml:4",
     ]
 
 
