@@ -21,7 +21,7 @@ from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.flags import PATH, flag, integer, option
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
-from kvd.errors import CorruptionError, StorageError
+from kvd.errors import ConfigError, CorruptionError, StorageError
 from kvd.features.backup.data_dir_copy import (
     UNFINISHED,
     BackupSummary,
@@ -30,8 +30,10 @@ from kvd.features.backup.data_dir_copy import (
 )
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.salvage import read_intact_data
+from kvd.server.options.machine import directories_on_this_machine
 
 _OPTIONS: Final = (
+    option("--config", "The member's configuration file, for its directories.", PATH),
     option("--data-dir", "The member's data directory. It is not changed.", PATH),
     option("--wal-dir", "The member's WAL directory, if it is separate.", PATH),
     option("--backup-dir", "An empty or new directory for the backup.", PATH),
@@ -46,6 +48,10 @@ _OPTIONS: Final = (
     flag("--with-v3", "Ignored. A backup always includes v2 and v3 keys."),
 )
 _EPILOG: Final = """
+    With --config, data-dir and wal-dir come from flags, variables and that file, in
+    the same order as for the member. Run the command in the member's working
+    directory if they are relative.
+
     With --salvage, the backup holds the newest intact snapshot and the log up to the
     first lost entry. The report lists what was left out. Use it only if there is no
     healthy member to recover from.
@@ -116,6 +122,14 @@ def parse_directory_flags(context: Context, *, keep: int = 0) -> dict[str, str]:
     :raises CommandError: with one line per invalid flag.
     """
     given = {name: context.string_flag(name) for name in _DIRECTORY_FLAGS}
+    if file := context.string_flag("config"):
+        flags = [(name, given[name]) for name in ("data-dir", "wal-dir") if given[name]]
+        try:
+            given["data-dir"], given["wal-dir"] = directories_on_this_machine(
+                file, flags=flags, environ=os.environ
+            )
+        except ConfigError as error:
+            raise _command_error(*error.problems) from None
     directories = {name: os.path.abspath(path) for name, path in given.items() if path}
     problems = _validate_flags(directories, keep)
     if problems:

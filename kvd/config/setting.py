@@ -26,6 +26,7 @@ class Setting:
     :ivar number: the value in plain digits if it was an integer in a file, otherwise an
         empty string.
     :ivar is_default: True if the value came from a ``KVD_DEFAULT_*`` variable.
+    :ivar is_repeated: True if the file sets the option again, which is an error.
     """
 
     text: str
@@ -34,6 +35,7 @@ class Setting:
     flag: bool = False
     number: str = ""
     is_default: bool = False
+    is_repeated: bool = False
 
 
 def format_problem(

@@ -366,3 +366,62 @@ def test_keep_flag_cannot_be_combined_with_the_backup_wal_dir_flag(
 def test_invalid_combination_of_salvage_flags_is_rejected(shell, flags, message):
     assert shell.run(*flags) == 1
     assert message in shell.err
+
+
+@pytest.fixture
+def back_up_with(shell, monkeypatch):
+    """Return a function that runs a backup with the given configuration file."""
+    monkeypatch.chdir(shell.directory)
+
+    def run(text, *flags, **environ):
+        for name, value in environ.items():
+            monkeypatch.setenv(name, value)
+        (shell.directory / "kvd.yml").write_text(text)
+        return shell.run("--config=kvd.yml", "--backup-dir=b", *flags)
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("text", "flags", "environ"),
+    [
+        ("data-dir: d", [], {}),
+        ("data-dir: d", [], {"KVD_DEFAULT_DATA_DIR": "old"}),
+        ("data-dir: old", [], {"ETCD_DATA_DIR": "d"}),
+        ("data-dir: old", ["--data-dir=d"], {"KVD_DATA_DIR": "old"}),
+        ("data-dir: ~/d", [], {"HOME": "."}),
+        ("name: linked", [], {}),
+        ("data-dir: d\nname: {a: b}\nui: 7\nui: 8\ncert-file: gone\nodd: 1", [], {}),
+        ("data-dir: d", [], {"ETCD_ROOT_PASSWORD_FILE": "a", "KVD_MAX_WALS": "many"}),
+    ],
+)
+def test_config_flag_finds_the_data_as_the_member_does(
+    shell, running_member, back_up_with, text, flags, environ
+):
+    os.symlink("d", "linked.kvd")
+    assert back_up_with(text, *flags, **environ) == 0, shell.err
+    assert "up to index 6" in shell.out
+
+
+def test_config_flag_finds_a_separate_wal(shell, running_member, back_up_with):
+    os.rename("d/member/wal", "fast")
+    assert back_up_with("data-dir: d\nwal-dir: fast") == 0, shell.err
+    os.rename("fast", "d/member/wal")
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("data-dir: [", "not valid YAML"),
+        ("data-dir: {a: b}", "data-dir: expected"),
+        ("data-dir: d\nwal-dir: {a: b}", "wal-dir: expected"),
+        ("name: {a: b}", "name: expected"),
+        ("data-dir: d\ndata-dir: new", "data-dir is set twice"),
+    ],
+)
+def test_config_flag_never_guesses_a_directory(
+    shell, running_member, back_up_with, text, message
+):
+    os.symlink("d", "default.kvd")
+    assert back_up_with(text) == 1
+    assert message in shell.err

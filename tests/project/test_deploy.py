@@ -181,6 +181,30 @@ def test_compose_members_return_after_a_reboot_but_do_not_bootstrap_again():
         assert member.initial_cluster_state == "existing"
 
 
+def unit_setting(unit, name):
+    text = (DEPLOY / unit).read_text(encoding="utf-8")
+    (value,) = re.findall(rf"^{name}=(.*)", text, re.MULTILINE)
+    return value
+
+
+def test_backup_unit_finds_the_data_where_the_member_does():
+    member, backup = "kvd.service", "kvd-backup.service"
+    for name in ("EnvironmentFile", "WorkingDirectory", "User"):
+        assert unit_setting(backup, name) == unit_setting(member, name)
+    program, flags = unit_setting(member, "ExecStart").split(maxsplit=1)
+    command = unit_setting(backup, "ExecStart")
+    assert command.startswith(f"{program} backup {flags} ")
+    assert "--data-dir" not in command
+
+
+def test_unit_can_write_configured_directories_but_not_the_system():
+    """``make fresh`` checks this under systemd."""
+    assert unit_setting("kvd.service", "ProtectSystem") == "full"
+    assert unit_setting("kvd.service", "RuntimeDirectory") == "kvd"
+    assert unit_setting("kvd.service", "ProtectHome") == "yes"
+    assert unit_setting("kvd.service", "PrivateTmp") == "yes"
+
+
 def test_unit_reloads_with_nothing_but_a_shell():
     unit = (DEPLOY / "kvd.service").read_text(encoding="utf-8")
     (line,) = re.findall(r"ExecReload=(.*)", unit)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from decimal import Decimal, InvalidOperation
 from typing import Final, Protocol
 
+import attrs
 import yaml
 
 from kvd.config.setting import FILE_BYTES_MAX, Setting, quote_for_log
@@ -133,6 +134,7 @@ def _read_options(
         if name in options:
             first = options[name].where
             problems.append(f"{where}: {name} is set twice, first at {first}")
+            options[name] = attrs.evolve(options[name], is_repeated=True)
         elif value.tag == _NULL:
             pass
         elif name not in SECTIONS:

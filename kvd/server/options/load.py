@@ -148,6 +148,37 @@ def load(
     return Loaded(config, (*collector.warnings,), path, given, collector.has_unknown)
 
 
+def load_directories(
+    path: str,
+    *,
+    flags: Sequence[tuple[str, str]],
+    environ: Mapping[str, str],
+    read_file: Callable[[str], bytes],
+    expand_path: Callable[[str], str] = str,
+) -> tuple[str, str]:
+    """
+    Return the ``data-dir`` and ``wal-dir`` of a member with this configuration file.
+
+    The other parameters are those of :func:`load`. Mistakes in options that do not
+    affect these two are ignored.
+
+    :raises ConfigError: the file cannot be parsed, or leaves a directory in doubt.
+    """
+    collector = _SettingsCollector()
+    collector.add_file(expand_path(path), read_file)
+    if collector.incomplete:
+        raise ConfigError(collector.problems)
+    collector.add_environment(environ)
+    collector.add_flags(flags, are_keywords=False)
+    config = _build_config(collector, {})
+    needed = {"data-dir", "wal-dir"}
+    if "data-dir" not in collector.given:
+        needed.add("name")
+    if needed & (collector.invalid | collector.duplicates):
+        raise ConfigError(collector.problems)
+    return expand_path(config.data_dir), expand_path(config.wal_dir)
+
+
 def _former_data_dir(
     given: Mapping[str, Setting], environ: Mapping[str, str], *, is_embedded: bool
 ) -> str:
@@ -170,6 +201,7 @@ class _SettingsCollector:
         self.problems: list[str] = []
         # The names of the options whose value is invalid.
         self.invalid: set[str] = set()
+        self.duplicates: set[str] = set()  # The options that the file sets twice.
         self.incomplete = False  # True if the configuration file could not be read.
         # True if the value of a command-line flag could not be parsed.
         self.unread = False
@@ -208,6 +240,8 @@ class _SettingsCollector:
         else:
             self.problems.extend(problems)
             for name, given in options.items():
+                if given.is_repeated:
+                    self.duplicates.add(name)
                 self._add_setting(name, given)
 
     def add_environment(self, environ: Mapping[str, str]) -> None:

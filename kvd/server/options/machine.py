@@ -12,7 +12,7 @@ from kvd.base.process.cgroup import usable_memory_bytes
 from kvd.config.setting import FILE_BYTES_MAX
 from kvd.errors import StorageError
 from kvd.replica.storage.etcd_files import reject_etcd_files
-from kvd.server.options.load import Loaded, load
+from kvd.server.options.load import Loaded, load, load_directories
 
 IDENTITY_FILE: Final = "member/identity"
 PROXY_DIRECTORY: Final = "proxy"
@@ -42,6 +42,19 @@ def load_on_this_machine(
         memory_limit_bytes=usable_memory_bytes(),
         expand_path=lambda path: _expand_home(path, run_dir),
         is_embedded=is_embedded,
+    )
+
+
+def directories_on_this_machine(
+    path: str, *, flags: Sequence[tuple[str, str]], environ: Mapping[str, str]
+) -> tuple[str, str]:
+    """Call :func:`load_directories` with the real machine's files."""
+    return load_directories(
+        path,
+        flags=flags,
+        environ=environ,
+        read_file=_read_file,
+        expand_path=lambda path: _expand_home(path, ""),
     )
 
 

@@ -8,6 +8,7 @@ This takes under a minute, and needs neither root nor the network.
 from __future__ import annotations
 
 import re
+import sys
 from contextlib import ExitStack
 
 from tests.long.fresh.runbook import follow_runbook
@@ -55,6 +56,7 @@ class LoopbackHost(DocsRunner):
         self.ports = ports or self.ports
 
     def remap_ports(self, text):
+        text = text.replace("/opt/kvd/bin/python", sys.executable)
         text = text.replace("0.0.0.0:", f"kvd{self._number}:")
         text = re.sub(r"\bkvd([123]):(23\d\d)", rf"{HOST}:\1\2", text)
         text = re.sub(r"/(?:etc|var/lib|var/log)/kvd", rf"{self.directory}\g<0>", text)

@@ -5,14 +5,14 @@ from __future__ import annotations
 from tests.support.docs_runner import DocsRunner
 from tests.support.pages import Line, steps
 
-_LOSE_HOST = "systemctl kill -s KILL kvd; systemctl stop kvd; rm -r /var/lib/kvd/data"
+_LOSE_HOST = 'systemctl kill -s KILL kvd; systemctl stop kvd; rm -r "$data"'
 
 
 def follow_runbook(
     one: DocsRunner, two: DocsRunner, three: DocsRunner, *, has_archive: bool = False
 ) -> None:
     """Create the installation guide's users, and then run every procedure."""
-    client, replace, join, healthy, alone, *rest = steps(
+    locate, client, replace, join, healthy, alone, *rest = steps(
         "docs/operations/disaster-recovery.rst"
     )
     aside, use_archive, use_nightly, restore, take_over, add, put_back, salvage = rest
@@ -31,6 +31,8 @@ def follow_runbook(
         three.do(join)
         check_health()
 
+    for host in (one, two, three):
+        host.do(locate)
     one.do(client)
     one.follow(steps("docs/operations/installation.rst", "Creating users"))
     one.type(

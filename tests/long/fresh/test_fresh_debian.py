@@ -241,6 +241,43 @@ def test_disaster_recovery_guide_works(newcomer, machines, root):
     follow_runbook(one, two, three)
 
 
+def test_timer_backs_up_a_moved_data_directory_and_the_guide_restores_it(
+    newcomer, machines
+):
+    """The old directory stays behind, and other paths leave /var/lib/kvd as well."""
+    guide = "docs/operations/disaster-recovery.rst"
+    locate, _ = steps(guide, "Before you start")
+    aside, _, use_nightly, restore = steps(guide, "Restoring a cluster")
+    config, timer = "/etc/kvd/kvd.yml", "/etc/systemd/system/kvd-backup.timer.d"
+    at_once = r"[Timer]\nOnActiveSec=1\nRandomizedDelaySec=0\nAccuracySec=1\n"
+    host = newcomer("root", machines.enter(1))
+    host.type(
+        [
+            Line("rm -rf /var/lib/kvd"),
+            Line("apt-get install -y ./dist/kvd_*.deb", "...\n"),
+            Line("systemctl start kvd"),
+            Line("kvctl put place old", "OK\n"),
+            Line("systemctl stop kvd"),
+            Line("install -d -o kvd -g kvd -m 700 /data/etcd-1 /mnt/archive"),
+            Line("cp -aT /var/lib/kvd/data /data/etcd-1"),
+            Line(f"sed -i 's,^data-dir:.*,data-dir: /data/etcd-1,' {config}"),
+            Line(f"sed -i 's|^listen-client.*|&,unix:///run/kvd/kvd.sock|' {config}"),
+            Line(f"echo 'backup-url: file:///mnt/archive' >> {config}"),
+            Line("systemctl start kvd"),
+            Line("kvctl --endpoints unix:///run/kvd/kvd.sock put place new", "OK\n"),
+            Line("kvctl backup verify file:///mnt/archive", "...\n"),
+            Line(f"mkdir {timer} && printf '{at_once}' > {timer}/now.conf"),
+            Line("systemctl daemon-reload && systemctl start kvd-backup.timer"),
+            Line(
+                "until compgen -G '/var/lib/kvd-backups/*Z' > /dev/null || "
+                "systemctl is-failed -q kvd-backup; do sleep 1; done"
+            ),
+        ]
+    )
+    host.follow([locate, aside, use_nightly, restore])
+    host.type([Line("kvctl get place --print-value-only", "new\n")])
+
+
 def test_package_downgrade_restores_the_previous_version(newcomer, machines):
     """Also checks that an upgrade restarts a running member."""
     newer = (
