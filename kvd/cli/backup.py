@@ -282,9 +282,10 @@ def format_report(done: BackupSummary, directory: str) -> str:
         f"{done.entries} log entries, {done.entries_bytes} bytes, up to index "
         f"{done.last_index} of term {done.last_term}"
     )
+    origin = "\n".join(done.origin_lines)
     return (
         f"backup of member {source} in {directory}\n"
-        f"{snapshot}\n{log}\nsha256 {done.checksum}\n"
+        f"{snapshot}\n{log}\nsha256 {done.checksum}\n{origin}\n"
         f"to restore it, run: kvd restore {shlex.quote(directory)} --data-dir DIR"
     )
 

@@ -75,7 +75,8 @@ def test_a_running_member_is_backed_up(shell, running_member):
         "2 log entries, 34 bytes, up to index 6 of term 1",
     ]
     assert lines[3].startswith("sha256 ")
-    assert lines[4] == (f"to restore it, run: kvd restore {directory} --data-dir DIR")
+    assert lines[4] == f"copied from {shell.path('d')}"
+    assert lines[5] == (f"to restore it, run: kvd restore {directory} --data-dir DIR")
     assert shell.err == "kvd: verifying the backup\n"
     for found, _, files in os.walk(directory):
         assert stat.S_IMODE(os.stat(found).st_mode) == 0o700

@@ -19,6 +19,12 @@ import attrs
 from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import Disk
 from kvd.errors import StorageError
+from kvd.features.backup.origin import (
+    Origin,
+    describe_origin,
+    identify_source,
+    write_origin,
+)
 from kvd.raft.messages import NO_MEMBER, Entry, HardState, SnapshotMeta
 from kvd.replica.storage.contents import BackupChecksum, DataDirContents, read_contents
 from kvd.replica.storage.data_dir import (
@@ -51,6 +57,7 @@ class BackupSummary:
     A summary of a completed backup.
 
     :ivar member: the identity of the source member.
+    :ivar origin_lines: describe the source directory and its last write.
     :ivar checksum: see :class:`kvd.replica.storage.contents.BackupChecksum`.
     :ivar notes: warnings for the operator about the source data directory.
     """
@@ -62,6 +69,7 @@ class BackupSummary:
     entries_bytes: int
     last_index: int
     last_term: int
+    origin_lines: tuple[str, ...]
     checksum: str
     notes: tuple[str, ...]
 
@@ -97,8 +105,9 @@ def back_up(
                 "this member has no Raft log entries to back up yet",
                 path=member.data_dir,
             )
+        origin = identify_source(disk, DataDir(disk, member))
         with target.staging_directories():
-            yield from target.write(contents, identity)
+            yield from target.write(contents, identity, origin)
             yield "verifying the backup"
             checksum = yield from target.verify(pause)
     finally:
@@ -106,6 +115,7 @@ def back_up(
     file = contents.snapshot or NO_SNAPSHOT
     return BackupSummary(
         member=contents.identity,
+        origin_lines=tuple(describe_origin(origin, contents.entries)),
         snapshot_index=file.meta.index,
         snapshot_bytes=file.size,
         entries=len(contents.entries),
@@ -203,7 +213,7 @@ class _BackupTarget:
             raise storage_error_from(error, self._directories[-1]) from error
 
     def write(
-        self, contents: DataDirContents, identity: Identity
+        self, contents: DataDirContents, identity: Identity, origin: Origin
     ) -> Generator[str, None, None]:
         """Write the snapshot, the WAL and finally the identity file of the backup."""
         checksum = BackupChecksum(contents)
@@ -216,6 +226,7 @@ class _BackupTarget:
             # may not cover the last acknowledged writes.
             HardState(contents.last_term, vote=NO_MEMBER, commit=contents.last_index),
         )
+        write_origin(self._disk, self._data, origin)
         self._data.write_identity(identity, backup_of=contents.identity)
         self._checksum = checksum.finish()
 
@@ -340,8 +351,9 @@ class _BackupTarget:
         data, disk = self._data, self._disk
         remove_files(disk, data.wal_dir, (WAL_SUFFIX, TEMPORARY))
         remove_files(disk, data.snap_dir, (SNAPSHOT_SUFFIX, TEMPORARY))
-        for path in (data.identity_path, data.identity_path + TEMPORARY):
+        for path in (data.identity_path, data.origin_path):
             disk.remove(path)
+            disk.remove(path + TEMPORARY)
 
 
 def _batch_entries(entries: Sequence[Entry]) -> Iterator[tuple[Entry, ...]]:

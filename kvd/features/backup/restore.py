@@ -31,6 +31,7 @@ from kvd.features.backup.encryption import (
     read_key_id,
 )
 from kvd.features.backup.etcd_snapshot import load_etcd_snapshot
+from kvd.features.backup.origin import Origin, describe_origin, read_origin
 from kvd.features.backup.planner import LATEST, RecoveryTarget
 from kvd.features.backup.replay import Progress, ReplayedState, restore
 from kvd.features.backup.retries import RetryingStore
@@ -38,7 +39,7 @@ from kvd.features.backup.stores import open_store
 from kvd.features.backup.timelines import archive_exists, format_time
 from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.storage.contents import DataDirContents, read_contents
-from kvd.replica.storage.data_dir import Identity, StorageSettings
+from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
 from kvd.store.mvcc.intervals import EVERYTHING
 
 _SAVED: Final = b"kvd-backup "
@@ -172,7 +173,15 @@ def _load_directory(source: Source, progress: Progress) -> LoadedBackup:
         mark = HighWaterMark.from_file(contents.snapshot.path)
     member_id = (contents.backup_of or contents.identity).member_id
     origin = f"the data of member {member_id:x} up to index {contents.last_index}"
-    return LoadedBackup(state, mark, origin, contents.notes)
+    details = describe_origin(_copied_from(source, contents), contents.entries)
+    return LoadedBackup(state, mark, ", ".join([origin, *details]), contents.notes)
+
+
+def _copied_from(source: Source, contents: DataDirContents) -> Origin:
+    if contents.backup_of is None:  # A member may have run on a former backup.
+        return Origin()
+    disk = RealDisk()
+    return read_origin(disk, DataDir(disk, StorageSettings(data_dir=source.location)))
 
 
 def _read_directory(source: Source) -> DataDirContents:
