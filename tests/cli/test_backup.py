@@ -1,48 +1,21 @@
 """Tests for the output and exit status of ``kvd backup``."""
 
 import errno
-import io
 import os
 import signal
 import stat
 import subprocess
 import sys
-from functools import partial
 
 import pytest
 
 from kvd.base.disk import RealDisk
 from kvd.cli import backup, command
-from kvd.cli.kvctl.command import CliCommand
-from kvd.cli.kvctl.program import run_kvd_subcommand
-from kvd.cli.kvctl.streams import Streams
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
+from tests.cli.backup_helpers import BackupRunner
 from tests.replica.storage.disk_helpers import opened
 from tests.replica.storage.fakes import entries, meta_at, state
 from tests.support.fsyncs import not_durable, record_fsyncs
-
-
-class BackupRunner:
-    """Runs the backup command in-process and captures its output."""
-
-    def __init__(self, directory):
-        self.directory = directory
-        self.out = ""
-        self.err = ""
-
-    def path(self, name):
-        return str(self.directory / name)
-
-    def run(self, *arguments, **others):
-        made = CliCommand("backup", partial(backup.run, **others), "", *backup._OPTIONS)
-        out, err = io.StringIO(), io.StringIO()
-        status = run_kvd_subcommand(made, arguments, Streams(io.BytesIO(), out, err))
-        self.out, self.err = out.getvalue(), err.getvalue()
-        return status
-
-    def backup(self, *arguments, data="d", to="b", **others):
-        directories = ("--data-dir", self.path(data), "--backup-dir", self.path(to))
-        return self.run(*directories, *arguments, **others)
 
 
 @pytest.fixture
