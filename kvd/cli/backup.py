@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import os
-import re
 import secrets
 import shlex
-import shutil
 import signal
 import sys
 import time
@@ -28,6 +26,7 @@ from kvd.features.backup.data_dir_copy import (
     ContentsReader,
     back_up,
 )
+from kvd.features.backup.rotation import NAME_FORMAT, rotate_backups
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.salvage import read_intact_data
 from kvd.server.options.machine import directories_on_this_machine
@@ -40,7 +39,7 @@ _OPTIONS: Final = (
     option("--backup-wal-dir", "A separate directory for the backup's WAL.", PATH),
     option(
         "--keep",
-        "Write a timestamped backup in --backup-dir, and keep only this many.",
+        "Write a timestamped backup in --backup-dir, and keep this many.",
         integer,
     ),
     flag("--salvage", "Copy what is intact in a corrupt data directory."),
@@ -52,6 +51,9 @@ _EPILOG: Final = """
     the same order as for the member. Run the command in the member's working
     directory if they are relative.
 
+    Beyond --keep, a backup is spared if no later one continues its history, as after
+    a restore or the loss of the member's data.
+
     With --salvage, the backup holds the newest intact snapshot and the log up to the
     first lost entry. The report lists what was left out. Use it only if there is no
     healthy member to recover from.
@@ -60,8 +62,6 @@ _EPILOG: Final = """
     saves more data, but can produce a state that the cluster never had.
 """
 _DIRECTORY_FLAGS: Final = ("data-dir", "wal-dir", "backup-dir", "backup-wal-dir")
-# Matches only the names of the timestamped backups that --keep creates.
-_TIMESTAMP_NAME: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 
 
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
@@ -84,7 +84,7 @@ def run(
     parent_dir = context.string_flag("backup-dir") if keep else ""
     if parent_dir:
         RealDisk().make_directory(os.path.abspath(parent_dir))
-        date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now()))
+        date = time.strftime(NAME_FORMAT, time.gmtime(now()))
         directories["backup-dir"] += f"/{date}"
     if context.is_set("with-v3"):
         context.warn(
@@ -98,9 +98,14 @@ def run(
             context.warn(f"kvd: {note}")
     context.print_lines(format_report(done, directories["backup-dir"]))
     if parent_dir:
-        for old in _outdated_backups(parent_dir, date, keep=keep):
-            shutil.rmtree(old)
-            context.warn(f"kvd: removed {old}")
+        try:
+            for line in rotate_backups(parent_dir, date, keep=keep):
+                context.warn(f"kvd: {line}")
+        except OSError as error:
+            raise _command_error(
+                f"keep: the backup is complete, but the older ones in {parent_dir} "
+                f"cannot be rotated: {error}"
+            ) from None
 
 
 def _salvage_reader(context: Context) -> ContentsReader | None:
@@ -178,33 +183,6 @@ def write_backup(
     finally:
         signal.signal(signal.SIGTERM, before)
     return done
-
-
-def _outdated_backups(parent_dir: str, newest: str, *, keep: int) -> list[str]:
-    """
-    Return the timestamped backups to delete, keeping the newest ``keep``.
-
-    Partial backups older than the oldest kept backup are included.
-
-    :param newest: name of the backup just made. Backups with later timestamps were made
-        while the clock was wrong, so they are deleted first.
-    """
-    names = os.listdir(parent_dir)
-    dated = sorted(
-        filter(_TIMESTAMP_NAME.fullmatch, names),
-        key=lambda name: (name <= newest, name),
-    )
-    partial_backups = [
-        name
-        for name in names
-        if _TIMESTAMP_NAME.fullmatch(name.removesuffix(UNFINISHED))
-        and name not in dated
-        and name < min(dated[-keep:])
-    ]
-    return [
-        os.path.join(parent_dir, name)
-        for name in sorted(partial_backups) + dated[:-keep]
-    ]
 
 
 def _validate_flags(directories: Mapping[str, str], keep: int) -> list[str]:

@@ -45,7 +45,7 @@ class IncrementalApply(ValueClass):
         self.steps: Final = steps
 
 
-def run_to_completion(steps: Generator[None, None, T]) -> T:
+def run_to_completion(steps: Generator[object, None, T]) -> T:
     """Run a generator to its end without pausing, and return its result."""
     while True:
         try:
