@@ -1,10 +1,16 @@
 # Prometheus alerting rules for kvd. Severity "page" needs immediate attention; "ticket"
 # can wait until working hours. docs/operations/monitoring.rst explains each alert and what to do.
+#
+# etcd and other programs also export the metrics that do not start with kvd_, possibly in the
+# same job. "and on (job, instance) kvd_version" restricts such a metric to kvd's targets.
 groups:
   - name: kvd
     rules:
       - alert: KvdMemberDown
-        expr: up{job="kvd"} == 0 or etcd_server_has_leader == 0
+        expr: >-
+          up{job="kvd"} == 0
+          or (up == 0 and on (job, instance) last_over_time(kvd_version[1d]))
+          or (etcd_server_has_leader == 0 and on (job, instance) kvd_version)
         for: 1m
         labels: {severity: page}
         annotations:
@@ -31,15 +37,20 @@ groups:
             Start them, or run kvctl member remove if they are gone for good.
       - alert: KvdClusterMissing
         expr: >-
-          group by (namespace, service) (last_over_time(up{job="kvd"}[1d])) unless
-          group by (namespace, service) (up{job="kvd"})
+          group by (job, namespace, service)
+          (last_over_time(up{job="kvd"}[1d]) or last_over_time(kvd_version[1d]))
+          unless on (job, namespace, service)
+          (up{job="kvd"} or (up and on (job, instance) last_over_time(kvd_version[1d])))
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "No member of {{ $labels.namespace }}/{{ $labels.service }} is left to scrape"
+          summary: >-
+            The job {{ $labels.job }} has no member left to scrape
+            {{- with $labels.namespace }} in {{ . }}{{ end }}
+            {{- with $labels.service }} for the service {{ . }}{{ end }}
           description: >-
-            Check why no pod is running. If the cluster was deleted on purpose, silence
-            this alert for a day.
+            Check why no pod is running. If the cluster was deleted on purpose, or its job
+            was renamed, silence this alert for a day.
       - alert: KvdAlarm
         expr: kvd_alarm == 1
         for: 1m
@@ -63,18 +74,39 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} belongs to a different cluster than before"
           description: >-
-            The cluster was restored or bootstrapped again within the last day. Unless
-            that was intended, check its data and whether authentication is enabled.
+            Within the last day, the cluster was restored, or bootstrapped with other peer
+            URLs or another token. Unless that was intended, check its data and whether
+            authentication is enabled.
+      # A bootstrap with the same configuration keeps the cluster ID. A follower's index also
+      # decreases when it is replaced, but a leader must have every committed entry.
+      - alert: KvdCommitIndexDecreased
+        expr: >-
+          etcd_server_proposals_committed_total < max_over_time(
+          (etcd_server_proposals_committed_total and on (job, instance) kvd_version)[1d:1m])
+          and etcd_server_is_leader == 1
+          and on (job, instance) kvd_version
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "The leader {{ $labels.instance }} lacks writes that it had committed"
+          description: >-
+            Within the last day, the cluster started empty or from an older copy of its data.
+            Unless that was intended, stop it, and check that its disks are mounted.
       - alert: KvdLeaderChanges
-        expr: increase(etcd_server_leader_changes_seen_total[15m]) > 3
+        expr: >-
+          increase(etcd_server_leader_changes_seen_total[15m]) > 3
+          and on (job, instance) kvd_version
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} saw {{ $value | humanize }} leader changes in 15 minutes"
           description: >-
             Writes stall during each election. Check fsync latency, peer round-trip time
             and event-loop lag, in that order.
+      # The range is less than half of "for", so that two isolated timeouts cannot page.
       - alert: KvdProposalsFailing
-        expr: rate(etcd_server_proposals_failed_total[5m]) > 0
+        expr: >-
+          rate(etcd_server_proposals_failed_total[2m]) > 0
+          and on (job, instance) kvd_version
         for: 5m
         labels: {severity: page}
         annotations:
@@ -123,7 +155,9 @@ groups:
           description: >-
             Check the disk. If it does not recover, replace the member.
       - alert: KvdDiskSlow
-        expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
+        expr: >-
+          histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
+          and on (job, instance) kvd_version
         for: 10m
         labels: {severity: ticket}
         annotations:
@@ -186,7 +220,9 @@ groups:
             The member's log names the client. Make it read its responses or request
             less at a time, or raise the limit.
       - alert: KvdDescriptorsNearLimit
-        expr: os_fd_used / os_fd_limit > 0.8
+        expr: >-
+          os_fd_used / os_fd_limit > 0.8
+          and on (job, instance) kvd_version
         for: 5m
         labels: {severity: ticket}
         annotations:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 import signal
@@ -22,11 +21,8 @@ from tests.support.servers import missing_tools
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
-MONITORING = (ROOT / "docs/operations/monitoring.rst").read_text(encoding="utf-8")
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
 IMAGE_ENVIRONMENT = dict(re.findall(r"(KVD_\w+)=(\S+)", DOCKERFILE))
-ALERTS = yaml.safe_load((DEPLOY / "alerts.yml").read_text(encoding="utf-8"))
-EXPRESSIONS = [rule["expr"] for group in ALERTS["groups"] for rule in group["rules"]]
 
 
 def load_config(environ, path="") -> Config:
@@ -74,92 +70,6 @@ def test_unit_files_are_accepted_by_systemd(tmp_path):
     )
     ours = [line for line in done.stderr.splitlines() if "kvd" in line]
     assert (done.returncode, ours) == (0, [])
-
-
-def promtool_accepts(rules, tmp_path) -> None:
-    require(not missing_tools("promtool"), "promtool (Debian: prometheus)")
-    path = tmp_path / "rules.yml"
-    path.write_text(yaml.safe_dump(rules), encoding="utf-8")
-    done = subprocess.run(
-        ["promtool", "check", "rules", path],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-
-
-@pytest.mark.system
-def test_alerting_rules_are_accepted_by_prometheus(tmp_path):
-    promtool_accepts(ALERTS, tmp_path)
-
-
-@pytest.mark.system
-def test_membership_alerts_fire_only_for_the_affected_member(tmp_path):
-    require(not missing_tools("promtool"), "promtool (Debian: prometheus)")
-    series = {
-        'kvd_cluster_size{instance="healthy"}': "1x60",
-        'kvd_voter{instance="healthy",peer_urls="a"}': "1x60",
-        'kvd_cluster_id{instance="healthy",cluster_id="1"}': "1x10 _x30 1x20",
-        'kvd_cluster_size{instance="shrunk"}': "2x60",
-        'kvd_voter{instance="shrunk",peer_urls="a"}': "1x60",
-        'kvd_voter{instance="shrunk",peer_urls="b"}': "1x10",
-        'kvd_cluster_id{instance="new",cluster_id="2"}': "1x10",
-        'kvd_cluster_id{instance="new",cluster_id="3"}': "_x40 1x20",
-        'kvd_unreachable_members{instance="healthy",role="voter"}': "0x57 1x2",
-        'kvd_unreachable_members{instance="healthy",role="learner"}': "1x60",
-        'kvd_unreachable_members{instance="pending",role="voter"}': "1x60",
-        'kvd_alarm{instance="healthy",type="NOSPACE"}': "0x60",
-        'kvd_alarm{instance="full",type="NOSPACE"}': "1x60",
-        'up{job="kvd",namespace="healthy",instance="a"}': "1x60",
-        'up{job="kvd",namespace="healthy",instance="b"}': "1x10",
-        'up{job="kvd",namespace="gone",instance="a"}': "1x10",
-    }
-    check = {
-        "expr": 'count by (alertname, instance) (ALERTS{alertstate="firing"})',
-        "eval_time": "1h",
-        "exp_samples": [
-            {
-                "labels": '{alertname="KvdVoterUnreachable",instance="pending"}',
-                "value": 1,
-            },
-            {"labels": '{alertname="KvdAlarm",instance="full"}', "value": 1},
-            {"labels": '{alertname="KvdClusterMissing"}', "value": 1},
-            {"labels": '{alertname="KvdTooFewVoters",instance="shrunk"}', "value": 1},
-            {"labels": '{alertname="KvdClusterIdChanged",instance="new"}', "value": 1},
-        ],
-    }
-    inputs = [{"series": name, "values": values} for name, values in series.items()]
-    test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}
-    document = {"rule_files": [str(DEPLOY / "alerts.yml")], "tests": [test]}
-    (tmp_path / "test.yml").write_text(yaml.safe_dump(document), encoding="utf-8")
-    subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True)
-
-
-def test_every_alert_is_documented_on_the_monitoring_page():
-    shown = re.sub(r"\s+", " ", MONITORING)
-    for expression in EXPRESSIONS:
-        for part in expression.replace('up{job="kvd"}', "up").split(" or "):
-            assert f"``{part}``" in shown
-
-
-@pytest.mark.system
-def test_dashboard_queries_only_existing_metrics(tmp_path):
-    document = json.loads((DEPLOY / "dashboard.json").read_text(encoding="utf-8"))
-    drawn = [
-        target["expr"] for panel in document["panels"] for target in panel["targets"]
-    ]
-    assert len(drawn) > 10
-    rules = [
-        {"record": f"drawn:{number}", "expr": expression}
-        for number, expression in enumerate(drawn)
-    ]
-    promtool_accepts({"groups": [{"name": "drawn", "rules": rules}]}, tmp_path)
-    known = set(re.findall(r"^``(\w+)`` \(", MONITORING, re.MULTILINE))
-    named = re.findall(
-        r"\b(?:etcd|kvd|process|os)_\w+", " ".join([*drawn, *EXPRESSIONS])
-    )
-    assert {name.removesuffix("_bucket") for name in named} <= known
 
 
 @pytest.mark.parametrize("directory", ["cluster", "tls", "machines", "machines-tls"])

@@ -6,7 +6,7 @@ kind: ServiceMonitor
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  # The alerts expect job="kvd".
+  # With job="kvd", the alerts also cover a member that has never responded.
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels:
