@@ -8,6 +8,7 @@ import secrets
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from kvd.base.fsync import fdatasync
 from kvd.health.findings import Finding, Level, finding_factories_for_topic
 from kvd.health.formatting import join_names
 from kvd.health.observations import Observation, format_bytes
@@ -47,7 +48,7 @@ def measure_fsync_latency(directory: str, clock: Callable[[], float]) -> list[fl
             if taken and before - start >= PROBE_SECONDS:
                 break
             os.write(file, data)
-            os.fdatasync(file)
+            fdatasync(file)
             taken.append(clock() - before)
         return taken
     finally:

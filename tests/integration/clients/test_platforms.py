@@ -12,6 +12,7 @@ from urllib.request import urlopen
 import pytest
 
 from kvd.client import sync
+from tests.integration.conftest import run
 from tests.support.servers import Server, kill_all, start_all
 from tests.support.tls_members import CertificateDirectory, tls_cluster
 
@@ -110,6 +111,14 @@ def test_members_serve_and_recover_without_linux_apis(members, tmp_path, monkeyp
     for log in logs:
         assert "hang-timeout is disabled" in log
         assert "Traceback" not in log
+
+
+def test_kvctl_checks_a_disk_without_linux_apis(members, tmp_path, monkeypatch):
+    imitate("macos", tmp_path, monkeypatch)
+    kvctl = (sys.executable, "-m", "kvd.cli.kvctl", "--endpoints", members[0].url)
+    done = run(*kvctl, "check", "--data-dir", str(tmp_path))
+    assert done.stderr == ""
+    assert str(tmp_path) in done.stdout
 
 
 def test_pytest_fixtures_work_without_linux_apis(tmp_path, monkeypatch):
