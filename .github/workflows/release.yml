@@ -27,6 +27,7 @@ jobs:
           python-version: ${{ matrix.python }}
       # With CI=true, the default is an unoptimized build.
       - run: make wheel KVD_OPTIMIZE=2 LDFLAGS=-s
+      - run: make .venv/release.stamp && .venv/bin/twine check --strict dist/*.whl
       - run: make installation WHEELS='dist/*.whl'
       - uses: actions/upload-artifact@v4
         with:

@@ -6,7 +6,9 @@ import re
 import shutil
 import subprocess
 import sys
+import tarfile
 import zipfile
+from email import message_from_bytes
 from pathlib import Path
 
 import pytest
@@ -157,6 +159,31 @@ def test_version_includes_the_commit_between_releases(clone, tmp_path, monkeypat
     version = re.search(r'__version__ = "(.*)"', archive.read(module).decode())[1]
     assert re.fullmatch(rf"{kvd.__version__}\+\d{{12}}\.g{commit[:7]}\w*", version)
     assert Path(archive.filename).name.startswith(f"txkvd-{version}-")
+
+
+@pytest.mark.slow
+def test_release_source_archive_has_the_metadata_of_the_commit(clone, tmp_path):
+    git(clone, "add", ".")
+    git(clone, "commit", "-q", "-m", "second")
+    (clone / "README.rst").write_text("an uncommitted change")
+    script = str(ROOT / "tools/source_archive.sh")
+    run_command("bash", script, sys.executable, str(tmp_path), cwd=clone)
+    name = f"txkvd-{kvd.__version__}"
+    with tarfile.open(tmp_path / f"{name}.tar.gz") as archive:
+        metadata = message_from_bytes(archive.extractfile(f"{name}/PKG-INFO").read())
+        licenses = {f"{name}/{path}" for path in metadata.get_all("License-File")}
+        assert licenses <= set(archive.getnames())
+    assert (metadata["Name"], metadata["Version"]) == ("txkvd", kvd.__version__)
+    assert metadata.get_payload(decode=True) == (ROOT / "README.rst").read_bytes()
+
+
+def test_wheel_declares_the_licenses_of_vendored_code(wheel):
+    with zipfile.ZipFile(wheel) as archive:
+        text = archive.read(f"txkvd-{kvd.__version__}.dist-info/METADATA")
+    metadata = message_from_bytes(text)
+    vendored = {name for name in names_in(wheel) if "LICENSE" in name}
+    assert set(metadata.get_all("License-File")) == {"LICENSE", *vendored}
+    assert metadata["License-Expression"] == "MIT AND Apache-2.0"
 
 
 def test_wheel_contains_every_module_and_the_twistd_plugin(wheel):
