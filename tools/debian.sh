@@ -49,22 +49,33 @@ done
 "$opt/bin/python" "$opt/bin/kvctl" completion bash > "$root/usr/share/bash-completion/completions/kvctl"
 cp deploy/kvd.service deploy/kvd-backup.{service,timer} "$root/usr/lib/systemd/system/"
 cp -r LICENSE README.rst NEWS.rst SECURITY.rst docs conf "$root/usr/share/doc/kvd/"
+cat deploy/debian/copyright LICENSE > "$root/usr/share/doc/kvd/copyright"
 cp --parents deploy/{alerts.yml,dashboard.json} "$root/usr/share/doc/kvd/"
 rm -rf "$root/usr/share/doc/kvd/docs/_build"
 cp deploy/debian/kvd.yml "$root/etc/kvd/"
 cp deploy/debian/logrotate "$root/etc/logrotate.d/kvd"
-cp deploy/debian/{postinst,prerm} "$root/DEBIAN/"
+cp deploy/debian/{postinst,prerm,postrm} "$root/DEBIAN/"
 printf '%s\n' /etc/kvd/kvd.yml /etc/logrotate.d/kvd > "$root/DEBIAN/conffiles"
 
 # Each Debian release has its own Python, so a newer release gets a higher version.
 version=$(basename "$wheel" | cut -d- -f2)~$(. /etc/os-release && echo "$ID${VERSION_ID-}")
 architecture=$(dpkg --print-architecture)
+maintainer="the authors of kvd <kvd@localhost>"
+gzip -9n > "$root/usr/share/doc/kvd/changelog.gz" << END
+kvd ($version) unstable; urgency=medium
+
+  * The release notes are in /usr/share/doc/kvd/NEWS.rst.
+
+ -- $maintainer  $(date --utc --rfc-email --date="@${SOURCE_DATE_EPOCH:-$EPOCHSECONDS}")
+END
+# The compiler and pip both choose native code for this machine's glibc.
+glibc=$(getconf GNU_LIBC_VERSION | cut -d' ' -f2)
 cat > "$root/DEBIAN/control" << END
 Package: kvd
 Version: $version
 Architecture: $architecture
-Maintainer: the authors of kvd <kvd@localhost>
-Depends: $(basename "$interpreter"), passwd
+Maintainer: $maintainer
+Depends: $(basename "$interpreter"), libc6 (>= $glibc), libgcc-s1, libstdc++6, passwd
 Installed-Size: $(find "$root" -type f -printf '%s\n' | awk '{ k += int($1 / 1024) + 1 } END { print k }')
 Section: net
 Priority: optional

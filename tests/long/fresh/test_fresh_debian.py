@@ -309,6 +309,49 @@ def test_package_downgrade_restores_the_previous_version(newcomer, machines):
     )
 
 
+def test_member_runs_again_after_a_package_fails_to_unpack(newcomer, machines):
+    newcomer("root", machines.enter(1)).type(
+        [
+            Line("rm -rf /var/lib/kvd"),
+            Line("apt-get install -y ./dist/kvd_*.deb", "...\n"),
+            Line("head -c 1M dist/kvd_*.deb > truncated.deb"),
+            Line("! dpkg -i truncated.deb", "...\n"),
+            Line("test $(systemctl is-active kvd) = inactive"),
+            Line("systemctl start kvd"),
+            Line("! dpkg -i truncated.deb", "...\nUnpacking kvd ...\n...\n"),
+            Line("test $(systemctl is-active kvd) != inactive"),
+            Line("systemctl start kvd"),
+            Line("kvctl put runs yes", "OK\n"),
+        ]
+    )
+
+
+@pytest.fixture
+def logrotate(newcomer):
+    """Install logrotate before the machines boot, because they have no Internet."""
+    install = "apt-get install -y --no-install-recommends logrotate"
+    newcomer("root").type([Line(install, "...\n")])
+
+
+@pytest.mark.usefixtures("logrotate")
+def test_logrotate_works_before_and_after_the_package_is_removed(newcomer, machines):
+    rotate = Line("logrotate --force /etc/logrotate.d/kvd")
+    newcomer("root", machines.enter(1)).type(
+        [
+            Line("rm -rf /var/lib/kvd"),
+            Line("apt-get install -y ./dist/kvd_*.deb", "...\n"),
+            Line("echo 'log-outputs: /var/log/kvd/kvd.log' >> /etc/kvd/kvd.yml"),
+            Line("systemctl start kvd"),
+            Line("until test -s /var/log/kvd/kvd.log; do sleep 0.1; done"),
+            rotate,
+            Line("until test -e /var/log/kvd/kvd.log; do sleep 0.1; done"),
+            Line("apt-get remove -y kvd", "...\n"),
+            Line("test -s /var/log/kvd/kvd.log"),
+            rotate,
+        ]
+    )
+
+
 @on_debian_13
 def test_dockerfile_commands_produce_a_healthy_server_on_a_fresh_debian_system(
     newcomer, root
