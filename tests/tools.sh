@@ -76,6 +76,8 @@ newer=build/etcd-3.5
 download_newer() (
     server=$(apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE)' |
         sed -nE 's,^(.*debian.*) (bookworm|trixie|stable|oldstable)$,\1,p' | sed -n 1p)
+    # Ubuntu has no Debian mirror among its sources.
+    server=${server:-http://deb.debian.org/debian}
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
     mkdir -p build "$work/lists/partial"

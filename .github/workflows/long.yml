@@ -42,7 +42,7 @@ jobs:
         run: |
           apt-get update
           apt-get install --no-install-recommends -y ${{ matrix.packages }} \
-            build-essential ca-certificates git openssl procps python3-dev python3-venv
+            build-essential ca-certificates curl git openssl procps python3-dev python3-venv
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v5
         with:
