@@ -234,8 +234,31 @@ def test_next_user_sees_neither_the_data_nor_the_draft_of_the_last(visit, make_m
     expect(page.get_by_label("Value")).to_have_value("stored")
 
 
-def test_screen_starts_over_if_the_revision_goes_back(make_members, link, open_page):
+def test_screen_starts_over_for_another_cluster_with_a_higher_revision(
+    make_members, link, open_page
+):
     (lost,), (restored,) = make_members(1), make_members(1)
+    put_v3(lost, {"key": "lost"})
+    for value in ("one", "two"):
+        put_v3(restored, {"key": value})
+    link.port = lost.port
+    page = open_page("#/v3/key")
+    expect(page.locator(".changes ins")).to_have_text(["lost"])
+    with outage(link, page):
+        link.port = restored.port
+    expect(page.locator(".changes ins")).to_have_text(["two", "one"])
+
+
+def test_screen_starts_over_if_the_revision_goes_back(make_members, link, open_page):
+    # The same peer URL gives both clusters the same ID.
+    peer_url = f"http://{HOST}:1"
+    options = {
+        "name": "twin",
+        "initial-advertise-peer-urls": peer_url,
+        "initial-cluster": f"twin={peer_url}",
+        "initial-cluster-token": "twin",
+    }
+    (lost,), (restored,) = make_members(1, **options), make_members(1, **options)
     put_v3(restored, {"sibling": "restored", "key": "restored"})
     put_v3(lost, {"sibling": "lost", "key": "lost"})
     put_v3(lost, {"key": "lost too"})

@@ -2,7 +2,8 @@
 A host application that mounts its member behind several kinds of login.
 
 ``/avatar`` and ``/basic`` have a Basic guard, and ``/session`` needs the cookie that
-``/login`` sets for anna. Only ``/basic`` does not pass the user on to the member.
+``/login`` sets for anna, or for ``?user=NAME``. Both ``/avatar`` and ``/session`` pass
+the user on to the member, and ``/basic`` does not.
 ``/remote`` is like ``/basic``, but forwards to the member's client port.
 """
 
@@ -99,13 +100,14 @@ def main(reactor, config_file: str, port: str) -> Deferred[None]:
 
     @app.route("/login")
     def login(request):
-        request.getSession().user = "anna"
+        (user,) = request.args.get(b"user", [b"anna"])
+        request.getSession().user = user.decode()
         return "Welcome"
 
     @app.route("/session/", branch=True)
     def session(request):
         user = getattr(request.getSession(), "user", None)
-        return resource(member, user=user) if user else pages.notFound()
+        return resource(member, user=user) if user else pages.forbidden()
 
     reactor.listenTCP(int(port), Site(app.resource()), interface=HOST)
     reactor.callWhenRunning(member.startService)

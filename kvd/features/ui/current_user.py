@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 from kvd.features.ui.endpoints import QueryError
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.client_port import ClientPort
+from kvd.frontend.v2.authentication import read_credentials
 from kvd.net.http.exchange import Request
 from kvd.store.mvcc.intervals import EVERYTHING, Interval
 from kvd.store.mvcc.permissions import UserPermissions
@@ -116,6 +117,19 @@ def access_version(port: ClientPort) -> str:
     return f"{port.is_open} {auth.index} {accounts.enabled} {accounts.revision}"
 
 
+def describe_session(port: ClientPort, request: Request) -> dict[str, str]:
+    """
+    Return the cluster's ID and a request's login name, so that a tab notices a change.
+
+    The name is not verified, and need not be that of a kvd user.
+    """
+    login = request.credential
+    if isinstance(login, bytes):
+        credentials = read_credentials(login)
+        login = credentials.user if credentials else None
+    return {"cluster_id": f"{port.member.node.cluster_id:x}", "login": login or ""}
+
+
 def describe_current_user(
     port: ClientPort, request: Request, viewer: Viewer
 ) -> dict[str, object]:
@@ -128,6 +142,7 @@ def describe_current_user(
     has_password = isinstance(request.credential, bytes)
     method = "password" if has_password else request.client.login or "certificate"
     return {
+        **describe_session(port, request),
         "member": config.name,
         "member_id": f"{member.node.member_id:x}",
         "title": config.ui_title,

@@ -141,6 +141,13 @@ def test_status_tells_open_tabs_when_permissions_change(guarded):
     assert guarded.api("status")["access"] != before
 
 
+@pytest.mark.parametrize("name", ["me", "status"])
+def test_login_is_reported_even_without_authentication(page, name):
+    assert page.api(name, **as_user("ann"))["login"] == "ann"
+    assert page.api(name)["login"] == ""
+    assert page.api(name, headers="Authorization: Bearer secret\r\n")["login"] == ""
+
+
 def test_v3_keys_are_not_offered_without_the_gateway():
     page = UiPort(enable_grpc_gateway=False)
     page.put_v3("a", "1")

@@ -1,6 +1,12 @@
 // The application: the header, the current screen and the footer.
 
-import { membersSource, meSource, scopeOf, statusSource } from "./data/member.js";
+import {
+  isGuardDenial,
+  membersSource,
+  meSource,
+  scopeOf,
+  statusSource,
+} from "./data/member.js";
 import { useQuery } from "./data/query.js";
 import { navigate } from "./lib/paths.js";
 import { html, render, useEffect, useMemo, useState } from "./lib/preact.js";
@@ -13,7 +19,7 @@ import { Footer, Outage } from "./shell/footer.js";
 import { Header, useEditMode } from "./shell/header.js";
 import { Help } from "./shell/help.js";
 import { readRoute, useHash } from "./shell/router.js";
-import { SignInForm, useSignInPrompt } from "./shell/sign-in.js";
+import { AccessDenied, SignInForm, useSignInPrompt } from "./shell/sign-in.js";
 import { useShortcuts } from "./widgets/keyboard.js";
 import { Waiting } from "./widgets/status.js";
 
@@ -41,7 +47,8 @@ function useDocumentTitle(screen, route, me) {
   }, [title]);
 }
 
-function Main({ screen, prompt, route, me, canEdit }) {
+function Main({ screen, prompt, denied, route, me, canEdit }) {
+  if (denied) return html`<${AccessDenied} query=${denied} />`;
   if (prompt.isOpen) {
     return html`<${SignInForm} reason=${prompt.reason} onSignedIn=${prompt.close} />`;
   }
@@ -70,9 +77,10 @@ function App() {
   useDocumentTitle(screen, route, me);
   useShortcuts({ ...SCREEN_SHORTCUTS, "?": () => setHelpOpen(true) });
 
-  // The sign-in form already explains a denied request.
-  const failed = [statusQuery, meQuery].find((query) =>
-    prompt.isOpen ? query.isRetrying : query.error,
+  const denied = meQuery.error && isGuardDenial(meQuery.error) && meQuery;
+  // The main area already explains a denied request.
+  const failed = [statusQuery, meQuery].find(
+    (query) => query !== denied && (prompt.isOpen ? query.isRetrying : query.error),
   );
   const help = html`<${Help} screens=${SCREENS} onClose=${() => setHelpOpen(false)} />`;
   return html`
@@ -87,6 +95,7 @@ function App() {
     <${Main}
       screen=${screen}
       prompt=${prompt}
+      denied=${denied}
       route=${route}
       me=${me}
       canEdit=${editMode.isEnabled}

@@ -4,6 +4,8 @@ import { format } from "../lib/format.js";
 import { basicAuthorization, promptSignIn, session } from "./session.js";
 
 const SILENCE_MS = 20_000;
+// A browser responds to these challenges with its password dialog.
+const DIALOG_CHALLENGE = /(^|,)\s*(basic|digest|negotiate|ntlm)\b/i;
 
 /** The headers that make the member send heartbeats on an idle watch. */
 export const HEARTBEATS = { "Kvd-Heartbeat": "true" };
@@ -55,6 +57,11 @@ class Exchange {
 
   get status() {
     return this.#response.status;
+  }
+
+  /** Whether the response is a redirect that the browser was told not to follow. */
+  get isRedirect() {
+    return this.#response.type === "opaqueredirect";
   }
 
   get headers() {
@@ -151,10 +158,16 @@ export async function requestPublic(path, init, context) {
  * Return the JSON of one of the UI's own endpoints. `login` overrides the stored one.
  */
 export async function requestPrivate(path, context, login) {
-  const headers = basicAuthorization(login);
-  const response = await new Exchange(context).send(`api/${path}`, { headers });
+  // Following a redirect to a login page would fail in the same way as an outage.
+  const init = { headers: basicAuthorization(login), redirect: "manual" };
+  const response = await new Exchange(context).send(`api/${path}`, init);
   if (response.ok) return response.json();
+  if (response.isRedirect) {
+    throw new ApiError(403, "rejected", "The site redirected the request.");
+  }
   const { code, error, message } = await response.errorBody();
-  if (response.status === 401) promptSignIn(error);
-  throw new ApiError(response.status, code ?? "rejected", error ?? message);
+  if (code === "sign-in") promptSignIn(error);
+  const challenge = response.headers.get("WWW-Authenticate") ?? "";
+  const details = { opensDialog: DIALOG_CHALLENGE.test(challenge) };
+  throw new ApiError(response.status, code ?? "rejected", error ?? message, details);
 }

@@ -2,9 +2,9 @@
 
 import { clamp, memberTime, setClock } from "../lib/format.js";
 import { queryString } from "../lib/paths.js";
-import { requestPrivate } from "./http.js";
+import { isFinal, requestPrivate } from "./http.js";
 import { discardQueries, refreshQueries } from "./query.js";
-import { credentials, session } from "./session.js";
+import { credentials, discardUserStates, loginOf, session } from "./session.js";
 
 const STATUS_MS = 900; // The next tick of the query loop makes this a second.
 const STATUS_SILENCE_MS = 10_000;
@@ -33,11 +33,59 @@ const rollbacks = {
     if (isLower) this.count += 1;
     return isLower;
   },
+
+  reset() {
+    this.highest = { index: 0, revision: 0 };
+  },
 };
 
 /** Return a string that changes with the user, the readable keys and each rollback. */
 export const scopeOf = (me) =>
   JSON.stringify([me?.user, me?.roots, me?.read, me?.serving, rollbacks.count]);
+
+// The cluster and the login that the loaded data belongs to, or null if unknown.
+let dataOwner = null;
+// The endpoint that was denied last, until it is permitted again.
+let deniedEndpoint = null;
+
+/** Discard all loaded data, `except` for one source. That unmounts the screen. */
+function forgetSession({ except } = {}) {
+  dataOwner = null;
+  session.status = null;
+  rollbacks.reset();
+  discardQueries((query) => query.source !== except);
+}
+
+/** Return whether an error of `meSource` comes from a guard in front of the member. */
+export const isGuardDenial = (error) => isFinal(error) && error.code !== "sign-in";
+
+/** Start over if a response is for another cluster or login than the loaded data. */
+function checkOwner({ cluster_id: clusterId, login }) {
+  // During a rolling upgrade, a load balancer may choose a member that reports neither.
+  if (clusterId === undefined) return;
+  const owner = `${clusterId} ${login}`;
+  dataOwner ??= owner;
+  if (owner !== dataOwner) forgetSession();
+}
+
+/** Request "me" or "status" for a source, and forget all data if that is denied. */
+async function requestSession(endpoint, source, context) {
+  try {
+    const response = await requestPrivate(endpoint, context);
+    deniedEndpoint = null;
+    checkOwner(response);
+    context.signal.throwIfAborted();
+    return response;
+  } catch (error) {
+    if (context.signal.aborted || !isFinal(error)) throw error;
+    deniedEndpoint = endpoint;
+    // The site's next user must not inherit the password that was entered in this tab.
+    if (isGuardDenial(error)) credentials.clear();
+    // The query of `meSource` reports the denial, so it must outlive its own failure.
+    forgetSession({ except: source === meSource && meSource });
+    throw error;
+  }
+}
 
 /** The source of the user's identity and permissions. It also updates `session`. */
 export const meSource = {
@@ -45,8 +93,13 @@ export const meSource = {
   lane: "session",
   isOutdated: (me, ageMs) =>
     ageMs >= STATUS_MS && me.access !== (session.status ?? me).access,
+  // The user may log in again in another tab.
+  retriesDenial: (error) => isGuardDenial(error) && !error.details.opensDialog,
   async load(context) {
-    const me = await requestPrivate("me", context);
+    if (deniedEndpoint === "status") await requestSession("status", meSource, context);
+    const me = await requestSession("me", meSource, context);
+    // A guest may be the same user, whose login has expired.
+    if (loginOf(me)) discardUserStates({ except: loginOf(me) });
     const isSameScope = scopeOf(me) === scopeOf(session.me);
     session.me = me;
     setClock(me.time);
@@ -63,7 +116,7 @@ export const statusSource = {
   lane: "session",
   isOutdated: (_, ageMs) => ageMs >= STATUS_MS,
   async load(context) {
-    session.status = await requestPrivate("status", {
+    session.status = await requestSession("status", statusSource, {
       ...context,
       silenceMs: STATUS_SILENCE_MS,
     });
@@ -78,13 +131,14 @@ export const statusSource = {
 export async function signIn(login) {
   await requestPrivate("me", {}, login);
   credentials.set(login);
-  discardQueries(() => true);
+  forgetSession();
 }
 
 /** Forget the login, and all that was loaded with it. */
 export function signOut() {
   credentials.clear();
-  discardQueries(() => true);
+  discardUserStates();
+  forgetSession();
 }
 
 /** The source of the member's heaviest clients. */

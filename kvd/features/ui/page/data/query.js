@@ -16,6 +16,8 @@ import { ApiError, isFinal } from "./http.js";
  *   once. A long job works in such steps, to show its progress and to resume after a
  *   failure.
  * @property {(data: any) => boolean} [isManual] Whether only `refresh` may reload it.
+ * @property {(error: ApiError) => boolean} [retriesDenial] Whether to retry after this
+ *   final error, which still discards the data.
  * @property {keyof LANES} [lane] By default, "content".
  * @property {number} [keepMs] How long the data stays cached while nothing uses it.
  */
@@ -90,7 +92,8 @@ class Query {
 
   /** Whether the query has failed, and will be tried again. */
   get isRetrying() {
-    return Boolean(this.error) && !isFinal(this.error);
+    if (!this.error) return false;
+    return !isFinal(this.error) || Boolean(this.source.retriesDenial?.(this.error));
   }
 
   /** @returns {"failed" | "loading" | "outdated" | "current"} */

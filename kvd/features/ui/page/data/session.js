@@ -38,15 +38,28 @@ export function promptSignIn(reason = "") {
   dispatchEvent(new CustomEvent(SIGN_IN_EVENT, { detail: reason }));
 }
 
-/** Return a getter for state that outlives a screen, but is new for another user. */
+/** Return the name that `me` has logged in with. Before 27.3, members omit `login`. */
+export const loginOf = (me) => me.login ?? me.user;
+
+// For each call of `perUser`, its states by login name.
+const userStates = [];
+
+/** Return a getter for state that outlives a screen, and that only its user sees. */
 export function perUser(create) {
-  let owner = null;
-  let state = null;
+  const states = new Map();
+  userStates.push(states);
   return () => {
-    if (owner !== session.me.user) {
-      owner = session.me.user;
-      state = create();
-    }
-    return state;
+    const login = loginOf(session.me);
+    if (!states.has(login)) states.set(login, create());
+    return states.get(login);
   };
+}
+
+/** Discard the `perUser` state of all logins, `except` for one. */
+export function discardUserStates({ except } = {}) {
+  for (const states of userStates) {
+    for (const login of states.keys()) {
+      if (login !== except) states.delete(login);
+    }
+  }
 }

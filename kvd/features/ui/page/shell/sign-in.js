@@ -1,8 +1,9 @@
-// The sign-in form, which takes the place of the screen.
+// The sign-in form and the notice of an ended login, which replace the screen.
 
 import { signIn } from "../data/member.js";
 import { SIGN_IN_EVENT } from "../data/session.js";
 import { html, useEventListener, useLayoutEffect, useState } from "../lib/preact.js";
+import { Button } from "../widgets/controls.js";
 
 /** Return `{isOpen, reason, close}` for the form, which `promptSignIn` opens. */
 export function useSignInPrompt(hash, me) {
@@ -11,10 +12,10 @@ export function useSignInPrompt(hash, me) {
   useEventListener(window, SIGN_IN_EVENT, ({ detail }) =>
     setReason((earlier) => earlier ?? detail),
   );
-  // Navigating away dismisses the form, unless there is nothing else to show.
+  // Navigation or a new login dismisses the form, unless there is nothing else to show.
   useLayoutEffect(() => {
     if (me) close();
-  }, [hash]);
+  }, [hash, me?.user]);
   return { isOpen: reason !== null, reason, close };
 }
 
@@ -57,3 +58,17 @@ export function SignInForm({ reason, onSignedIn }) {
       </form>
     </main>`;
 }
+
+/** The notice that a guard in front of the member has denied `query`. */
+export const AccessDenied = ({ query }) => html`
+  <main class="screen" id="sign-in" aria-label="Access denied">
+    <form>
+      <h1>Access denied</h1>
+      <p role="alert">
+        Your login to this site may have ended. To keep unsaved edits, leave this tab
+        open and log in again in another one.
+      </p>
+      <a class="button" href=${location.href} target="_blank">Open a new tab</a>
+      <${Button} disabled=${query.isRefreshing} onClick=${query.refresh}>Try again<//>
+    </form>
+  </main>`;
