@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from http.client import HTTPConnection
 from urllib.parse import quote, urlencode
@@ -61,6 +61,15 @@ def set_key(server: Server, api: str, path: str, value: str) -> None:
         put(server, path, value)
     else:
         put_v3(server, {path: value})
+
+
+def read_key(server: Server, api: str, path: str) -> str:
+    """Return the value of a key of the API ``v2`` or ``v3``."""
+    if api == "v2":
+        return json.loads(server.fetch(f"/v2/keys{quote(path)}")[2])["node"]["value"]
+    request = json.dumps({"key": _base64(path)})
+    (pair,) = json.loads(server.fetch("/v3/kv/range", "POST", request)[2])["kvs"]
+    return b64decode(pair.get("value", "")).decode(errors="surrogateescape")
 
 
 def _base64(text: str) -> str:

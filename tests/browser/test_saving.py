@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import delete_key, set_key
-from tests.browser.visit import allow_changes, keys_link, wait_for_status_polls
+from tests.browser.visit import allow_changes, click, keys_link, wait_for_status_polls
 
 WRITES = re.compile(r"/v3/kv/txn|/v2/keys/.*prev(Index|Exist)")
 UNKNOWN = "may or may not have been applied"
@@ -35,11 +35,6 @@ def opened(member, link, visit, api):
 @pytest.fixture
 def panel(opened):
     return opened.page.locator("#keys article")
-
-
-def click(panel, *names):
-    for name in names:
-        panel.get_by_role("button", name=name, exact=True).first.click()
 
 
 def save(panel, text):

@@ -7,7 +7,14 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import BrowserContext, ConsoleMessage, Page, Request, expect
+from playwright.sync_api import (
+    BrowserContext,
+    ConsoleMessage,
+    Locator,
+    Page,
+    Request,
+    expect,
+)
 
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
@@ -123,6 +130,12 @@ def allow_changes(page: Page) -> None:
     """Enable editing in the top bar."""
     page.get_by_role("button", name="Read-only").click()
     page.get_by_role("button", name="Enable editing").click()
+
+
+def click(area: Locator, *names: str) -> None:
+    """Click the first button with each of these names, in turn."""
+    for name in names:
+        area.get_by_role("button", name=name, exact=True).first.click()
 
 
 def wait_for_status_polls(page: Page, count: int = 4) -> None:

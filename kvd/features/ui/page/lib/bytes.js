@@ -63,12 +63,18 @@ export function decodeValue(binary) {
 }
 
 /**
- * Return `{size, text}` for a list of changes. A long or binary value has no `text`.
+ * Return a value for a list of changes: its `size`, and its `text` or else its `binary`
+ * string. A long value has neither.
  */
 export function snapshotOf(binary) {
-  const text = binary.length <= SNAPSHOT_BYTES_MAX ? printableText(binary) : undefined;
-  return { size: binary.length, text };
+  const size = binary.length;
+  if (size > SNAPSHOT_BYTES_MAX) return { size };
+  const text = printableText(binary);
+  return text === undefined ? { size, binary } : { size, text };
 }
 
-/** Return whether a snapshot exists, but has only a size. */
+/** Return whether all bytes of a snapshot or an Entry are known. */
+export const isCopyable = (value) => (value?.text ?? value?.binary) !== undefined;
+
+/** Return whether a snapshot exists, but has no text. */
 export const isOmitted = (snapshot) => Boolean(snapshot) && snapshot.text === undefined;

@@ -15,6 +15,9 @@ const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 const JSON_ESCAPE = /\\ud[89ab]\w\w\\ud[c-f]\w\w|\\u\w{4}|\\[^/]/gi;
 // These would be invisible, or would change how the surrounding text reads.
 const KEPT_ESCAPED = /["\\\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/u;
+const INVISIBLE = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/gu;
+const TRAILING_SPACES = /(?<! ) +(?=\r?$)/;
+const MARKS = { "\r": "«CR»", "\t": "→\t" };
 const INDENT_LEVELS_MAX = 40;
 const HEX_LINE_BYTES = 16;
 const DIFF_CELLS_MAX = 2_000_000;
@@ -151,6 +154,9 @@ function formattedStrings(value) {
   return linesOf(value).map((line) => line.map(([, text]) => text).join(""));
 }
 
+const diffStoredLines = (before, after) =>
+  compareLines(before?.split("\n") ?? [], after?.split("\n") ?? []);
+
 /**
  * Compare the formatted lines of two values, either of which may be missing.
  *
@@ -160,5 +166,32 @@ export function diffValues(before, after) {
   const diff = compareLines(formattedStrings(before), formattedStrings(after));
   if (before === after || diff.some(([sign]) => sign !== " ")) return diff;
   // Formatting has hidden the change, which is in white space or escapes.
-  return compareLines(before?.split("\n") ?? [], after?.split("\n") ?? []);
+  return diffStoredLines(before, after);
 }
+
+/** Return whether text is JSON on one line, with only `gap` after commas and colons. */
+function isCompactJson(text, gap) {
+  if (!isJson(text ?? "")) return false;
+  const spell = (word) =>
+    word === "," || word === ":" ? word + gap : unescapePrintable(word);
+  return text.match(JSON_TOKEN).map(spell).join("") === text;
+}
+
+/** Like `diffValues`, but format the values only if that cannot hide a difference. */
+export function diffExactly(before, after) {
+  const hasSameLayout = ["", " "].some(
+    (gap) => isCompactJson(before, gap) && isCompactJson(after, gap),
+  );
+  return hasSameLayout ? diffValues(before, after) : diffStoredLines(before, after);
+}
+
+function markOf(character) {
+  const code = character.codePointAt(0).toString(16).toUpperCase();
+  return MARKS[character] ?? `«U+${code.padStart(4, "0")}»`;
+}
+
+/** Replace a line's invisible characters and trailing spaces with visible marks. */
+export const markInvisible = (line) =>
+  line
+    .replace(TRAILING_SPACES, (spaces) => "·".repeat(spaces.length))
+    .replace(INVISIBLE, markOf);

@@ -1,8 +1,16 @@
 // Values and diffs, as lines of text.
 
-import { binaryOf } from "../lib/bytes.js";
+import { binaryOf, isOmitted } from "../lib/bytes.js";
 import { format } from "../lib/format.js";
-import { diffValues, hexLines, isJson, linesOf, plainLines } from "../lib/lines.js";
+import {
+  diffExactly,
+  diffValues,
+  hexLines,
+  isJson,
+  linesOf,
+  markInvisible,
+  plainLines,
+} from "../lib/lines.js";
 import { html, useMemo, useState } from "../lib/preact.js";
 import { useVirtualList } from "./virtual-list.js";
 
@@ -10,6 +18,7 @@ const LINE_PX = 20;
 const RENDERED_LINES_MAX = 200;
 const WRAPPED_LINES_MAX = 100;
 const HEX_BYTES_MAX = 4096;
+const REVIEW_CONTEXT_LINES = 3;
 const DIFF_TAGS = { "-": "del", "+": "ins", " ": "div" };
 
 /** The ways in which `Value` can show text. */
@@ -21,7 +30,9 @@ function excerpt(diff, contextLines) {
     diff
       .slice(Math.max(0, position - contextLines), position + contextLines + 1)
       .some(([sign]) => sign !== " ");
-  const kept = diff.filter(isNearChange);
+  const kept = diff
+    .filter(isNearChange)
+    .map(([sign, line]) => [sign, markInvisible(line)]);
   const indent = kept
     .filter(([, line]) => line)
     .reduce((least, [, line]) => Math.min(least, line.search(/\S|$/)), Infinity);
@@ -29,16 +40,22 @@ function excerpt(diff, contextLines) {
 }
 
 /** The difference between two texts, either of which may be missing. */
-export function Diff({ before, after, contextLines = 0, linesMax = 60 }) {
+export function Diff({
+  before,
+  after,
+  compare = diffValues,
+  contextLines = 0,
+  linesMax = 60,
+}) {
   const [isExpanded, setExpanded] = useState(false);
   const lines = useMemo(
-    () => excerpt(diffValues(before, after), contextLines),
-    [before, after, contextLines],
+    () => excerpt(compare(before, after), contextLines),
+    [before, after, compare, contextLines],
   );
   if (!lines.length) return html`<p class="dim">Value unchanged.</p>`;
   const shown = isExpanded ? lines : lines.slice(0, linesMax);
   const expandButton = html`
-    <button class="button plain" onClick=${() => setExpanded(true)}>
+    <button type="button" class="button plain" onClick=${() => setExpanded(true)}>
       ${format.count(lines.length - shown.length, "more line")}
     </button>`;
   return html`
@@ -46,6 +63,37 @@ export function Diff({ before, after, contextLines = 0, linesMax = 60 }) {
       ${shown.map(([sign, line]) => html`<${DIFF_TAGS[sign]}>${line || " "}<//>`)}
       ${shown.length < lines.length && expandButton}
     </div>`;
+}
+
+function describeSize(value) {
+  if (!value) return "No key";
+  if (value.size === undefined) return "A binary value";
+  return format.count(value.size, "byte") + (value.isText ? "" : " (binary)");
+}
+
+function describeByteChange(before, after) {
+  if (before === undefined || after === undefined) return "";
+  if (before === after) return "Value unchanged.";
+  let offset = 0;
+  while (before[offset] === after[offset]) offset += 1;
+  return `The first difference is at offset ${format.number(offset)}.`;
+}
+
+/** Every difference between two results of `decodeValue`. Either may be missing. */
+export function ExactDiff({ before, after }) {
+  const isByteChange = isOmitted(before) || isOmitted(after);
+  const hasText = (before?.text ?? after?.text) !== undefined;
+  const diff = html`
+    <${Diff}
+      before=${before?.text}
+      after=${after?.text}
+      compare=${diffExactly}
+      contextLines=${REVIEW_CONTEXT_LINES}
+    />`;
+  const note = isByteChange && describeByteChange(before?.binary, after?.binary);
+  return html`
+    ${hasText && diff}
+    <p class="dim">${describeSize(before)} → ${describeSize(after)}. ${note}</p>`;
 }
 
 const renderToken = ([className, text]) =>

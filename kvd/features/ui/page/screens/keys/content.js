@@ -2,7 +2,7 @@
 
 import { HISTORY_MAX } from "../../data/entry.js";
 import { REPLAYED } from "../../data/watch.js";
-import { arrayOf, isOmitted } from "../../lib/bytes.js";
+import { arrayOf, isCopyable, isOmitted } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
 import { diffValues, isJson } from "../../lib/lines.js";
 import { nameOf } from "../../lib/paths.js";
@@ -105,7 +105,7 @@ function ValueChange({ before, after }) {
 function HistoryItem({ change, onRestore }) {
   const { index, action, version, before, after } = change;
   const restoreButton = html`
-    <button class="button plain" onClick=${() => onRestore(after.text)}>
+    <button class="button plain" onClick=${() => onRestore(change)}>
       Restore
     </button>`;
   return html`
@@ -116,7 +116,7 @@ function HistoryItem({ change, onRestore }) {
       <div>
         ${!(before && after) && html`<span class="dim">${action}</span>`}
         <${ValueChange} before=${before} after=${after} />
-        ${onRestore && after?.text !== undefined && restoreButton}
+        ${onRestore && isCopyable(after) && restoreButton}
       </div>
     </li>`;
 }
@@ -129,7 +129,7 @@ function describeHistory(root, { changes, isComplete, error, watch }) {
   return `${format.count(changes.length, "change")} ${HISTORY_SCOPES[root]}`;
 }
 
-/** The `history` from `useEntry`. `onRestore`, if given, gets the text to restore. */
+/** The `history` from `useEntry`. `onRestore`, if given, gets the Change to restore. */
 export function KeyHistory({ entry, history, onRestore }) {
   const hasNeverExisted =
     entry.kind === "missing" && history.isComplete && !history.changes.length;

@@ -4,13 +4,13 @@ import { entrySource } from "../../data/keys.js";
 import { useQuery } from "../../data/query.js";
 import { perUser, session, storeIndex } from "../../data/session.js";
 import { isResultOf, saveKey, useWrite } from "../../data/writes.js";
-import { binaryOf, readBinaryFile } from "../../lib/bytes.js";
+import { binaryOf, decodeValue, readBinaryFile } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
 import { isJson, parsesAsJson } from "../../lib/lines.js";
 import { INDEX_TERMS, link, navigate, withSlash } from "../../lib/paths.js";
-import { html, useState } from "../../lib/preact.js";
+import { html, useMemo, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
-import { Diff } from "../../widgets/value.js";
+import { ExactDiff } from "../../widgets/value.js";
 import { placeId } from "./tree-model.js";
 
 /**
@@ -19,7 +19,8 @@ import { placeId } from "./tree-model.js";
  * @typedef {object} Draft
  * @property {Entry | null} base The key that the edit started from. Null creates one.
  * @property {string} path
- * @property {string} text
+ * @property {string} [text] Missing if the value cannot be edited as text.
+ * @property {string} [original] The text that the editor was opened with.
  * @property {{name: string, binary: string}} [file] The value instead of `text`.
  * @property {string} ttl Seconds as typed. Empty keeps the TTL.
  * @property {boolean} [isUnconfirmed] Whether an attempt to save it may have succeeded.
@@ -41,16 +42,23 @@ const BREAKS_JSON = "The current value is valid JSON, but the new one is not.";
 
 const asBase = (entry) => (entry.kind === "key" ? entry : null);
 
-const createDraft = (entry, text = entry.text ?? "") => ({
-  base: asBase(entry),
-  path: entry.kind === "directory" ? withSlash(entry.path) : entry.path,
+function createDraft(entry) {
+  const text = entry.kind === "key" ? entry.text : "";
+  const path = entry.kind === "directory" ? withSlash(entry.path) : entry.path;
+  return { base: asBase(entry), path, text, original: text, ttl: "" };
+}
+
+/** Return the fields of a Draft with exactly this value, which comes from `name`. */
+const copyOf = ({ text, binary }, name) => ({
   text,
-  ttl: "",
+  original: text,
+  file: text === undefined ? { name, binary } : undefined,
 });
 
-/** Make the editor of an Entry open with this text. */
-export function startDraft(entry, text) {
-  drafts().set(placeId(entry), createDraft(entry, text));
+/** Make the editor of an Entry open with the value that a Change has written. */
+export function startRestore(entry, { index, after }) {
+  const name = `${INDEX_TERMS[entry.root]} ${format.number(index)}`;
+  drafts().set(placeId(entry), { ...createDraft(entry), ...copyOf(after, name) });
 }
 
 /**
@@ -73,18 +81,25 @@ function useDraft(entry) {
   return { draft, update, discard: () => kept.delete(id), latest: () => kept.get(id) };
 }
 
-/** Return the text to store. A textarea turns CRLF into LF, which this undoes. */
-function storedText({ base, text }) {
-  const original = base?.text ?? "";
-  const usesCrlf = original.includes("\r\n") && !/[^\r]\n|\r(?!\n)/.test(original);
+const withLineFeeds = (text) => text.replace(/\r\n?/g, "\n");
+
+/**
+ * Return the text to store. A textarea turns CR and CRLF into LF. This undoes that if
+ * the text is otherwise unchanged, or if all of its lines ended in CRLF.
+ */
+function storedText({ original = "", text = "" }) {
+  if (withLineFeeds(text) === withLineFeeds(original)) return original;
+  const usesCrlf = original.includes("\r\n") && !/(?<!\r)\n|\r(?!\n)/.test(original);
   return usesCrlf ? text.replace(/\r?\n/g, "\r\n") : text;
 }
+
+const storedBinary = (draft) => draft.file?.binary ?? binaryOf(storedText(draft));
 
 const toWrite = (root, draft) => ({
   root,
   path: draft.path,
   base: draft.base,
-  binary: draft.file?.binary ?? binaryOf(storedText(draft)),
+  binary: storedBinary(draft),
   ttl: draft.ttl === "" ? null : Number(draft.ttl),
   sentAfter: draft.isUnconfirmed ? draft.sentAfter : storeIndex(root),
 });
@@ -94,7 +109,7 @@ function isKeyPath(root, path) {
   return root === "v3" || (path.startsWith("/") && !/\/\.\.?(\/|$)/.test(path));
 }
 
-const needsFile = ({ base }) => Boolean(base) && base.text === undefined;
+const needsFile = ({ text }) => text === undefined;
 
 const PathField = ({ draft, update }) => html`
   <label>
@@ -116,6 +131,9 @@ const TextField = ({ draft, update }) => html`
     onInput=${(event) => update({ text: event.target.value, file: undefined })}
   />`;
 
+const FileSummary = ({ name, binary }) => html`
+  <p>New value: ${format.bytes(binary.length)} from ${name}.</p>`;
+
 function FileField({ draft, update }) {
   const onChange = async (event) => {
     const [file] = event.target.files;
@@ -123,8 +141,9 @@ function FileField({ draft, update }) {
     if (file) update({ file: { name: file.name, binary: await readBinaryFile(file) } });
   };
   return html`
+    ${draft.file && html`<${FileSummary} ...${draft.file} />`}
     <label>
-      New value, from a file
+      ${draft.file ? "Another" : "New"} value, from a file
       <input type="file" required=${!draft.file} onChange=${onChange} />
     </label>`;
 }
@@ -166,16 +185,19 @@ function DraftForm({ draft, update, problem, onReview, onCancel }) {
     </form>`;
 }
 
+/** Return a draft's value as from `decodeValue`, or null until it has its file. */
+function useDraftValue(draft) {
+  const isMissing = needsFile(draft) && !draft.file;
+  return useMemo(() => (isMissing ? null : decodeValue(storedBinary(draft))), [draft]);
+}
+
 function DraftChange({ draft }) {
   const { base, file } = draft;
-  if (file) {
-    const before = base ? format.bytes(base.size) : "Nothing";
-    return html`<p>${before} → ${format.bytes(file.binary.length)} of ${file.name}</p>`;
-  }
-  const text = storedText(draft);
-  const breaksJson = isJson(base?.text ?? "") && !parsesAsJson(text);
+  const after = useDraftValue(draft);
+  const breaksJson = !file && isJson(base?.text ?? "") && !parsesAsJson(draft.text);
   return html`
-    <${Diff} before=${base?.text} after=${text} contextLines=${3} />
+    ${file && html`<${FileSummary} ...${file} />`}
+    <${ExactDiff} before=${base} after=${after} />
     ${breaksJson && html`<p class="problem" role="alert">${BREAKS_JSON}</p>`}`;
 }
 
@@ -213,10 +235,11 @@ function describeConflict(draft, theirs) {
 
 /** The choice between a draft and `theirs`, the key as it is now, or null. */
 function Conflict({ draft, theirs, onResolve, onCancel }) {
-  const column = (title, text) => html`
+  const mine = useDraftValue(draft);
+  const column = (title, value) => html`
     <section>
       <h3>${title}</h3>
-      <${Diff} before=${draft.base?.text} after=${text} contextLines=${2} />
+      <${ExactDiff} before=${draft.base} after=${value} />
     </section>`;
   const keepMine = () => onResolve({ base: theirs });
   const takeTheirs = () => onResolve({ ...createDraft(theirs), file: undefined });
@@ -224,8 +247,8 @@ function Conflict({ draft, theirs, onResolve, onCancel }) {
     <div class="meanwhile" role="alert">
       <p>${describeConflict(draft, theirs)}</p>
       <div class="both">
-        ${column("Their changes", theirs?.text)}
-        ${column("Your changes", needsFile(draft) ? null : draft.text)}
+        ${column("Their changes", theirs)}
+        ${mine && column("Your changes", mine)}
       </div>
       <p class="tools">
         <${Button} onClick=${keepMine}>Keep mine<//>

@@ -15,7 +15,7 @@ import { Button, ChoiceLink, CopyButton, copyText } from "../../widgets/controls
 import { useShortcuts } from "../../widgets/keyboard.js";
 import { Failure, ReadablePaths, Waiting } from "../../widgets/status.js";
 import { KeyHistory, KeyValue } from "./content.js";
-import { Editor, hasDraft, startDraft } from "./editor.js";
+import { Editor, hasDraft, startRestore } from "./editor.js";
 import { describeContents, EmptyStore, Entries } from "./entries.js";
 import { DeleteForm } from "./remove.js";
 
@@ -120,8 +120,8 @@ function EntryView({ entry, history, directory, me, canEdit, setMode }) {
   if (kind === "directory") {
     return html`<${Entries} directory=${directory} openPath=${path} />`;
   }
-  const restore = (text) => {
-    startDraft(entry, text);
+  const restore = (change) => {
+    startRestore(entry, change);
     setMode("edit");
   };
   const onRestore = canEdit && restore;

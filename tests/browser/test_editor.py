@@ -1,0 +1,94 @@
+"""Browser tests that the editor shows and saves exactly the intended bytes."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.browser.data import read_key, set_key
+from tests.browser.visit import allow_changes, click, keys_link
+
+BOTH_APIS = pytest.mark.parametrize("api", ["v2", "v3"])
+PATHS = (f"/key{number}" for number in count())
+
+
+@pytest.fixture(scope="module")
+def member(make_members):
+    return make_members(1, ui="edit")[0]
+
+
+@pytest.fixture
+def panel(visit, member):
+    opened = visit(member.url)
+    opened.may_write = True
+    opened.expected.append("404|412")
+    allow_changes(opened.page)
+    return opened.page.locator("#keys article")
+
+
+@pytest.fixture
+def open_versions(member, panel):
+    """Return a function that writes and opens a new key, and returns its path."""
+
+    def open_versions(api, *values):
+        path = next(PATHS)
+        for value in values:
+            set_key(member, api, path, value)
+        panel.page.goto(f"{member.url}/ui/{keys_link(api, path)}")
+        expect(panel.locator("h1")).to_contain_text(path)
+        expect(panel.locator(".changes li")).to_have_count(len(values))
+        return path
+
+    return open_versions
+
+
+def save(panel):
+    click(panel, "Review", "Save")
+    expect(panel.get_by_role("button", name="Edit")).to_be_visible()
+
+
+@BOTH_APIS
+def test_restore_saves_the_bytes_of_the_old_version(member, panel, open_versions, api):
+    for old, current in (
+        ("a\nb\n", "a\r\nc\r\n"),
+        ("\ufeff\na\r\nb\ré", "a\n"),
+        ("", "\0\udcff"),
+        ("\0\r\n\udcff" if api == "v3" else "\0\r\n", "text"),
+    ):
+        path = open_versions(api, old, current)
+        click(panel, "Restore")
+        save(panel)
+        assert read_key(member, api, path) == old
+
+
+def test_edit_of_an_old_version_keeps_its_line_endings(member, panel, open_versions):
+    path = open_versions("v3", "a\r\n", "b\n")
+    click(panel, "Restore")
+    panel.get_by_label("Value").fill("a\nc\n")
+    save(panel)
+    assert read_key(member, "v3", path) == "a\r\nc\r\n"
+
+
+def test_review_shows_every_difference(panel, open_versions):
+    for current, new, removed, added in (
+        ("a\r\nb", "a\nb", ["a«CR»"], ["a"]),
+        ("\ta", " a ", ["→\ta"], [" a·"]),
+        ("a\u200b", "a\xa0", ["a«U+200B»"], ["a«U+00A0»"]),
+        ("[\r\n1]", "[\n2]", ["[«CR»", "1]"], ["[", "2]"]),
+        (r'["\u0041",1]', '["A",2]', [r'["\u0041",1]'], ['["A",2]']),
+        ("[0,1]", "[0, 2]", ["[0,1]"], ["[0, 2]"]),
+        ("[0,1]", "[0,2]", ["  1"], ["  2"]),
+    ):
+        open_versions("v3", new, current)
+        click(panel, "Restore", "Review")
+        expect(panel.locator(".edit .diff")).to_be_visible()
+        assert panel.locator("del").all_text_contents() == removed
+        assert panel.locator("ins").all_text_contents() == added
+
+
+def test_review_distinguishes_binary_values_of_one_size(panel, open_versions):
+    open_versions("v3", "\0a", "\0b")
+    click(panel, "Restore", "Review")
+    expect(panel).to_contain_text("The first difference is at offset 1.")
