@@ -92,3 +92,17 @@ def test_review_distinguishes_binary_values_of_one_size(panel, open_versions):
     open_versions("v3", "\0a", "\0b")
     click(panel, "Restore", "Review")
     expect(panel).to_contain_text("The first difference is at offset 1.")
+
+
+def test_editor_takes_the_focus_and_keeps_it_in_a_conflict(
+    member, panel, open_versions
+):
+    path = open_versions("v3", "")
+    panel.page.keyboard.press("e")
+    expect(panel.get_by_label("Value")).to_be_focused()
+    panel.page.keyboard.type("lo")
+    set_key(member, "v3", path, "theirs")
+    expect(panel).to_contain_text("Another client modified this key")
+    panel.page.keyboard.type("gc/?")
+    expect(panel.get_by_label("Value")).to_have_value("logc/?")
+    expect(panel.get_by_role("button", name="Review")).to_have_count(0)

@@ -8,7 +8,7 @@ import { binaryOf, decodeValue, readBinaryFile } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
 import { isJson, parsesAsJson } from "../../lib/lines.js";
 import { INDEX_TERMS, link, navigate, withSlash } from "../../lib/paths.js";
-import { html, useMemo, useState } from "../../lib/preact.js";
+import { html, useLayoutEffect, useMemo, useRef, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
 import { ExactDiff } from "../../widgets/value.js";
 import { placeId } from "./tree-model.js";
@@ -165,23 +165,32 @@ function TtlField({ draft, update }) {
     </label>`;
 }
 
-function DraftForm({ draft, update, problem, onReview, onCancel }) {
+/**
+ * The fields of a draft. A `notice` replaces only the buttons, because it can appear
+ * while the user types, and keys that are pressed outside a field are shortcuts.
+ */
+function DraftForm({ draft, update, problem, notice, onReview, onCancel }) {
+  const form = useRef(null);
+  useLayoutEffect(() => {
+    const isTyping = document.activeElement.matches("input, textarea");
+    if (!isTyping) form.current.elements[0].focus();
+  }, [Boolean(notice)]);
   const submit = (event) => {
     event.preventDefault();
-    onReview();
+    if (!notice) onReview();
   };
+  const actions = html`
+    <p class="problem" role="alert">${problem}</p>
+    <p class="tools">
+      <button class="button" disabled=${needsFile(draft) && !draft.file}>Review</button>
+      <${Button} onClick=${onCancel}>Cancel<//>
+    </p>`;
   return html`
-    <form class="edit" onSubmit=${submit}>
+    <form class="edit" ref=${form} onSubmit=${submit}>
       ${!draft.base && html`<${PathField} draft=${draft} update=${update} />`}
       <${needsFile(draft) ? FileField : TextField} draft=${draft} update=${update} />
       <${TtlField} draft=${draft} update=${update} />
-      <p class="problem" role="alert">${problem}</p>
-      <p class="tools">
-        <button class="button" disabled=${needsFile(draft) && !draft.file}>
-          Review
-        </button>
-        <${Button} onClick=${onCancel}>Cancel<//>
-      </p>
+      ${notice ?? actions}
     </form>`;
 }
 
@@ -305,6 +314,20 @@ function useChangedEntry(draft, openEntry, isSaving) {
   return isSame ? null : current;
 }
 
+/** Explain that the Entry at a draft's path has `changed`, and offer the next steps. */
+function renderNotice(draft, changed, { resolve, showKey, close }) {
+  if (draft.isUnconfirmed && isResultOf(changed, toWrite(changed.root, draft))) {
+    return html`<${ValueArrived} onDone=${showKey} />`;
+  }
+  return html`
+    <${Conflict}
+      draft=${draft}
+      theirs=${asBase(changed)}
+      onResolve=${resolve}
+      onCancel=${close}
+    />`;
+}
+
 /** The editor of a key's live `entry`. For any other Entry, it creates a key there. */
 export function Editor({ entry, canEdit, onClose }) {
   const { draft, update, discard, latest } = useDraft(entry);
@@ -326,23 +349,12 @@ export function Editor({ entry, canEdit, onClose }) {
   const { isUnconfirmed } = draft;
 
   const changed = useChangedEntry(draft, entry, isSaving);
-  if (changed) {
-    if (isUnconfirmed && isResultOf(changed, toWrite(entry.root, draft))) {
-      return html`<${ValueArrived} onDone=${showKey} />`;
-    }
-    const resolve = (fields) => {
-      update({ ...fields, isUnconfirmed: false });
-      showForm();
-    };
-    return html`
-      <${Conflict}
-        draft=${draft}
-        theirs=${asBase(changed)}
-        onResolve=${resolve}
-        onCancel=${close}
-      />`;
-  }
-  if (step.name === "review") {
+  const resolve = (fields) => {
+    update({ ...fields, isUnconfirmed: false });
+    showForm();
+  };
+  const notice = changed && renderNotice(draft, changed, { resolve, showKey, close });
+  if (step.name === "review" && !notice) {
     return html`
       <${Review}
         draft=${draft}
@@ -361,6 +373,7 @@ export function Editor({ entry, canEdit, onClose }) {
       draft=${draft}
       update=${update}
       problem=${step.problem ?? (isUnconfirmed && OUTCOME_UNKNOWN)}
+      notice=${notice}
       onReview=${review}
       onCancel=${close}
     />`;

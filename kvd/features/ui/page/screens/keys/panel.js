@@ -50,7 +50,7 @@ function Tools({ root, path, text, mode, children }) {
     w: () => navigate(eventsLink),
     y: () => copyText(path),
   };
-  // A conflict can replace the form while the user is still typing.
+  // A stray key must not navigate away from a form.
   useShortcuts(mode === "view" ? actions : {});
   return html`
     <div class="tools">
