@@ -282,6 +282,13 @@ def test_searching_for_part_of_a_key_name_finds_the_key(member, open_key):
     expect(shown).to_contain_text("found")
 
 
+def test_breadcrumbs_link_to_directories_without_a_name(visit, member):
+    put_v3(member, {"/crumb//key": "1"})
+    heading = visit(member.url, "#/v3//crumb//key").page.locator("article h1")
+    expect(heading).to_have_text("v3 /crumb//key")
+    expect(heading.get_by_role("link")).to_have_text(["v3", "/", "crumb", "/"])
+
+
 class TestChanges:
     def test_edit_buttons_are_hidden_until_editing_is_enabled(self, member, open_key):
         put(member, "/calm", "1")

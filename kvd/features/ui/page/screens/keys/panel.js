@@ -22,8 +22,10 @@ import { DeleteForm } from "./remove.js";
 function Breadcrumbs({ root, path }) {
   const ancestors = ancestorsOf(root, path);
   if (!ancestors) return html`<h1>${path}</h1>`;
+  // A directory without a name has only its slash to click on.
   const renderAncestor = (ancestor) => html`
-    <a href=${link.keys(root, ancestor)}>${nameOf(ancestor)}</a><span>/</span>`;
+    <a href=${link.keys(root, ancestor)}>${nameOf(ancestor) || "/"}</a>
+    ${nameOf(ancestor) && html`<span>/</span>`}`;
   const isV3 = root === "v3";
   return html`
     <h1>
