@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.data import delete, put, put_v3, set_key, write
-from tests.browser.visit import allow_changes
+from tests.browser.data import delete, put, put_v3, read_key, set_key, write
+from tests.browser.visit import allow_changes, click
 from tests.support.polling import until
 from tests.support.ttls import LONG_TTL, Countdown
 
@@ -385,6 +385,27 @@ class TestChanges:
         shown.get_by_role("button", name="Delete").click()
         expect(opened.page).to_have_url(re.compile("#/keys/$"))
         assert member.fetch("/v2/keys/yard")[0] == 404
+
+    def test_directory_that_keeps_changing_can_be_deleted_anyway(self, visit, member):
+        put_v3(member, {"busy/key": "1", "busy0": "outside"})
+        opened = visit(member.url, "#/v3/busy/")
+        opened.may_write = True
+        shown = opened.page.locator("main#keys article")
+
+        def change_first(route):
+            put_v3(member, {"busy/key": "2"})
+            route.continue_()
+
+        opened.page.route(re.compile("kv/(txn|deleterange)"), change_first)
+        allow_changes(opened.page)
+        click(shown, "Delete")
+        shown.get_by_label("to confirm").fill("busy")
+        click(shown, "Delete")
+        expect(shown).to_contain_text("delete it anyway")
+        assert read_key(member, "v3", "busy/key") == "2"
+        click(shown, "Delete")
+        expect(shown.get_by_role("link", name="busy0")).to_be_visible()
+        expect(shown.get_by_role("link", name="busy", exact=True)).to_have_count(0)
 
     @pytest.mark.parametrize("path", ["/", "//", "nameless//"])
     def test_deleting_a_directory_without_a_name_needs_confirmation(

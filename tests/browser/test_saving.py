@@ -136,6 +136,8 @@ def test_key_that_changes_behind_the_delete_form_needs_another_click(
     expect(opened.page.locator(".facts")).to_contain_text("6 bytes")
     click(panel, "Delete")
     expect(panel).to_contain_text("Another client modified this")
+    expect(panel.get_by_role("button", name="Delete")).to_be_enabled()
+    set_key(member, api, "/dir/key", "changed again")
     click(panel, "Delete")
     expect(opened.page).to_have_url(re.compile("/dir/?$"))
 

@@ -1,5 +1,6 @@
-// Writes to the v2 and v3 stores. They are never retried. All but the deletion of a v2
-// directory are conditional, so a concurrent change is reported and not overwritten.
+// Writes to the v2 and v3 stores. They are never retried. They are conditional, so a
+// concurrent change is reported and not overwritten. The exceptions are a forced
+// deletion, and that of a v2 directory.
 
 import { binaryOf, hexOf } from "../lib/bytes.js";
 import { parentOf } from "../lib/paths.js";
@@ -73,18 +74,19 @@ async function putV3(write) {
   );
 }
 
-function deleteV2({ kind, path, count, modified }) {
+function deleteV2({ kind, path, count, modified }, isForced) {
   const params =
     kind === "directory"
       ? { dir: true, recursive: count > 0 }
-      : { prevIndex: modified };
+      : { prevIndex: isForced ? null : modified };
   return writeV2("DELETE", path, params);
 }
 
-function deleteV3({ kind, path, index, modified }) {
+function deleteV3({ kind, path, index, modified }, isForced) {
   const key = binaryOf(path);
   const range =
     kind === "directory" ? rangeFields(prefixRange(key)) : { key: btoa(key) };
+  if (isForced) return callV3("kv/deleterange", range, CONTEXT);
   const condition =
     kind === "directory"
       ? { result: "LESS", mod_revision: String(index + 1) }
@@ -142,10 +144,13 @@ export function saveKey(write) {
   return settle(write, put(write), (entry) => isResultOf(entry, write));
 }
 
-/** Delete an Entry if it is unchanged (or a v2 directory), and return the Outcome. */
-export function deleteEntry(entry) {
+/**
+ * Delete an Entry, and return the Outcome. The Entry must be unchanged, unless it is a
+ * v2 directory or the deletion `isForced`.
+ */
+export function deleteEntry(entry, { isForced }) {
   const remove = entry.root === "v2" ? deleteV2 : deleteV3;
-  return settle(entry, remove(entry), ({ kind }) => kind === "missing");
+  return settle(entry, remove(entry, isForced), ({ kind }) => kind === "missing");
 }
 
 /**

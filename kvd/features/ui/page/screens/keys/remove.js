@@ -2,7 +2,7 @@
 
 import { deleteEntry, useWrite } from "../../data/writes.js";
 import { encodeName, link, nameOf, navigate, parentOf } from "../../lib/paths.js";
-import { html, useLayoutEffect, useState } from "../../lib/preact.js";
+import { html, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
 import { ManualRefresh } from "../../widgets/status.js";
 import { EDITING_ENDED, OUTCOME_UNKNOWN } from "./editor.js";
@@ -27,15 +27,12 @@ function describeWrite({ state, message }) {
 const confirmationOf = ({ path }) =>
   (nameOf(path) || path).replace(/\p{C}/gu, encodeName);
 
-/** Return the Entry that the user has agreed to delete. Only a conflict replaces it. */
-function useTarget(entry, query, write) {
-  const [target, setTarget] = useState(entry);
-  const needsReview = write.state === "conflict" && !query.isRefreshing;
-  useLayoutEffect(() => {
-    if (needsReview && entry.kind === target.kind) setTarget(entry);
-  }, [needsReview]);
-  // Deleting a v2 directory has no condition, so the form must show what it has now.
-  return entry.root === "v2" && entry.kind === "directory" ? entry : target;
+/** Return the Entry that the user agrees to delete. */
+function useTarget(entry, isForced) {
+  const [opened] = useState(entry);
+  // A deletion without a condition must show what the path has now.
+  const isV2Directory = entry.root === "v2" && entry.kind === "directory";
+  return isForced || isV2Directory ? entry : opened;
 }
 
 const Confirmation = ({ expected, onChange }) => html`
@@ -60,7 +57,9 @@ export function DeleteForm({ entry, query, canEdit, onClose }) {
   const [write, run] = useWrite(({ state }) => {
     if (state === "applied") navigate(link.keys(root, parentOf(root, path)));
   });
-  const target = useTarget(entry, query, write);
+  // A new condition would fail again on a path that changes all the time.
+  const isForced = write.state === "conflict";
+  const target = useTarget(entry, isForced);
   const isDeleting = write.state === "pending" || write.state === "applied";
   if (entry.kind === "missing" && !isDeleting) {
     return html`<${AlreadyGone} write=${write} onClose=${onClose} />`;
@@ -70,7 +69,7 @@ export function DeleteForm({ entry, query, canEdit, onClose }) {
   const submit = (event) => {
     event.preventDefault();
     // Enter submits the form even while it has no button.
-    if (isConfirmed && !isDeleting) run(deleteEntry(target));
+    if (isConfirmed && !isDeleting) run(deleteEntry(target, { isForced }));
   };
   const confirmation = html`
     <${Confirmation} expected=${confirmationOf(target)} onChange=${setTyped} />`;
