@@ -218,6 +218,20 @@ def test_v3_history_spans_deletions_and_ends_at_the_compaction(visit, make_membe
     expect(shown.locator(".changes ins")).to_have_text(["four", "three", "two"])
 
 
+def test_history_of_large_values_loads_older_changes_on_request(visit, member):
+    for value in ("oldest", *(letter * 1_000_000 for letter in "abc")):
+        put_v3(member, {"heavy": value + "\0"})
+    shown = visit(member.url, "#/v3/heavy").page.locator("main#keys article")
+    expect(shown).to_contain_text("The last 2 changes")
+    put_v3(member, {"heavy": "newest"})
+    # Skip the pause that follows an expensive load.
+    shown.page.evaluate("const { now } = Date; Date.now = () => now() + 60_000")
+    expect(shown).to_contain_text("The last 3 changes")
+    click(shown, "Load older changes")
+    expect(shown).to_contain_text("5 changes since the last compaction")
+    expect(shown.get_by_role("button", name="Load older")).to_have_count(0)
+
+
 def test_first_screen_shows_keys_instead_of_a_lone_directory(visit, make_members):
     (member,) = make_members(1)
     put_v3(member, {"/app/db/host": "db1", "/app/limit": "100"})

@@ -14,8 +14,10 @@ import { REPLAYED, useWatch } from "./watch.js";
 export const HISTORY_MAX = 50;
 
 const READS_PER_STEP = 5;
+// A walk pauses after this many bytes of values, until the user requests more.
+const WALK_BYTES = 2_000_000;
 const RENDER_MS = 100;
-const NO_HISTORY = { index: 0, versions: [] };
+const NO_HISTORY = { index: 0, versions: [], state: "complete" };
 
 /** Return the revisions of a key's deletions, which no range request can find. */
 async function readDeletions(path, after, context) {
@@ -39,12 +41,14 @@ async function readDeletions(path, after, context) {
 /** Collects a v3 key's versions, newest first, until it reaches an earlier walk. */
 class HistoryWalk {
   versions = [];
-  isComplete = false;
+  /** @type {"reading" | "paused" | "complete"} */
+  state = "reading";
   /** The store's revision when the walk started. */
   index;
   #path;
   #earlier;
   #deletions;
+  #bytesLeft = WALK_BYTES;
 
   constructor(path, earlier) {
     this.#path = path;
@@ -67,11 +71,21 @@ class HistoryWalk {
       const version = await this.#readPreviousVersion(context);
       const isNew = version.index > this.#earlier.index;
       if (isNew) this.versions.push(version);
+      this.#bytesLeft -= version.after?.size ?? 0;
       if (!isNew || this.versions.length > HISTORY_MAX) this.#finish(this.#earlier);
+      else if (this.#bytesLeft <= 0) this.#finish({ versions: [], state: "paused" });
     } catch (error) {
       if (error.code !== "compacted") throw error;
       this.#finish(NO_HISTORY);
     }
+  }
+
+  /** Continue a paused walk. */
+  resume() {
+    this.#bytesLeft = WALK_BYTES;
+    // The deletions were read only as far back as the earlier walk.
+    this.#deletions = undefined;
+    this.state = "reading";
   }
 
   async #readPreviousVersion(context) {
@@ -87,22 +101,27 @@ class HistoryWalk {
     };
   }
 
-  #finish({ versions }) {
+  /** Append the `versions` that precede this walk's, and adopt their `state`. */
+  #finish({ versions, state }) {
     // The additional version is the previous value of the oldest change.
     this.versions = [...this.versions, ...versions].slice(0, HISTORY_MAX + 1);
     this.#earlier = NO_HISTORY;
-    this.isComplete = true;
+    this.state = this.versions.length > HISTORY_MAX ? "complete" : state;
   }
 }
 
 const historySource = ({ path, modified, index }) => ({
   key: ["v3", "history", path],
-  isPartial: (walk) => !walk.isComplete,
+  isPartial: (walk) => walk.state === "reading",
   isOutdated: (walk) => walk.index < (modified ?? index),
   async load(context, previous) {
-    const isResuming = previous && !previous.isComplete;
+    const isResuming = previous?.state === "reading";
     const walk = isResuming ? previous : new HistoryWalk(path, previous ?? NO_HISTORY);
-    for (let reads = 0; reads < READS_PER_STEP && !walk.isComplete; reads += 1) {
+    for (
+      let reads = 0;
+      reads < READS_PER_STEP && walk.state === "reading";
+      reads += 1
+    ) {
       await walk.step(context);
     }
     return walk;
@@ -112,8 +131,9 @@ const historySource = ({ path, modified, index }) => ({
 /**
  * Keep the Entry at a path current. Returns `{entry, query, history, readWithQuorum}`.
  *
- * `history` is `{changes, isComplete, error}`. v2 keeps no history of a key, so its
- * changes are those of its `watch`. Without a live watch, the entry is polled.
+ * `history` is `{changes, isComplete, error}`, with `loadOlder` if it has paused at
+ * large values. v2 keeps no history of a key, so its changes are those of its `watch`.
+ * Without a live watch, the entry is polled.
  */
 export function useEntry(root, path) {
   const [, rerender] = useState();
@@ -147,9 +167,18 @@ export function useEntry(root, path) {
   const { data: walk, error } = useQuery(
     hasHistory && root === "v3" && historySource(entry),
   );
+  const loadOlder = () => {
+    walk.resume();
+    rerender({});
+  };
   const history =
     root === "v3"
-      ? { changes: walk?.changes ?? [], isComplete: walk?.isComplete, error }
+      ? {
+          changes: walk?.changes ?? [],
+          isComplete: walk?.state === "complete",
+          error,
+          loadOlder: walk?.state === "paused" && loadOlder,
+        }
       : {
           changes: visit.changes,
           isComplete: watch.state === "live",

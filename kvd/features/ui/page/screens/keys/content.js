@@ -121,9 +121,10 @@ function HistoryItem({ change, onRestore }) {
     </li>`;
 }
 
-function describeHistory(root, { changes, isComplete, error, watch }) {
+function describeHistory(root, { changes, isComplete, error, watch, loadOlder }) {
   if (watch?.state === "paused") return "Not current";
   if (error) return `Could not be loaded. ${error.message}`;
+  if (loadOlder) return `The last ${format.count(changes.length, "change")}`;
   if (!isComplete) return "Loading…";
   if (changes.length === HISTORY_MAX) return `The last ${HISTORY_MAX} changes`;
   return `${format.count(changes.length, "change")} ${HISTORY_SCOPES[root]}`;
@@ -141,8 +142,11 @@ export function KeyHistory({ entry, history, onRestore }) {
       change=${change}
       onRestore=${change.index !== entry.modified && onRestore}
     />`;
+  const olderButton = html`
+    <${Button} onClick=${history.loadOlder}>Load older changes<//>`;
   return html`
     <${Heading} title="History" note=${describeHistory(entry.root, history)} />
     ${isPaused && html`<${WatchNotice} watch=${history.watch} />`}
-    <ol class="changes">${history.changes.map(renderChange)}</ol>`;
+    <ol class="changes">${history.changes.map(renderChange)}</ol>
+    ${history.loadOlder && olderButton}`;
 }
