@@ -106,3 +106,15 @@ def test_editor_takes_the_focus_and_keeps_it_in_a_conflict(
     panel.page.keyboard.type("gc/?")
     expect(panel.get_by_label("Value")).to_have_value("logc/?")
     expect(panel.get_by_role("button", name="Review")).to_have_count(0)
+
+
+def test_format_json_changes_only_white_space(member, panel, open_versions):
+    members = ['"a": 12345678901234567890', '"a": 1.0E2', r'"1": "\u00e9\/ ,{\""']
+    path = open_versions("v3", "{" + ",".join(members) + "}\r\n")
+    click(panel, "Edit", "Format JSON")
+    save(panel)
+    expected = "{\r\n  " + ",\r\n  ".join(members) + "\r\n}\r\n"
+    assert read_key(member, "v3", path) == expected
+    click(panel, "Edit")
+    panel.get_by_label("Value").fill("[1 2]")
+    expect(panel.get_by_role("button", name="Format JSON")).to_be_disabled()

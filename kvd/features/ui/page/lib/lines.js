@@ -47,12 +47,11 @@ const unescapePrintable = (word) =>
 function jsonToken(word, nextWord) {
   if (word === ":") return [PUNCTUATION, ": "];
   if (word === "," || opens(word) || closes(word)) return [PUNCTUATION, word];
-  return [nextWord === ":" ? NAME : LITERAL, unescapePrintable(word)];
+  return [nextWord === ":" ? NAME : LITERAL, word];
 }
 
 // JSON.parse would round long numbers and drop duplicate names, so this uses tokens.
-function jsonLines(text) {
-  const words = text.match(JSON_TOKEN);
+function jsonLines(words) {
   const lines = [[]];
   let level = 0;
   for (const [position, word] of words.entries()) {
@@ -72,7 +71,18 @@ function jsonLines(text) {
 export const plainLines = (text) => text.split("\n").map((line) => [[PLAIN, line]]);
 
 /** Return the lines of text, pretty-printed if it is JSON. */
-export const linesOf = (text) => (isJson(text) ? jsonLines(text) : plainLines(text));
+export const linesOf = (text) =>
+  isJson(text)
+    ? jsonLines(text.match(JSON_TOKEN).map(unescapePrintable))
+    : plainLines(text);
+
+const joinTokens = (line) => line.map(([, text]) => text).join("");
+
+/** Indent valid JSON. Only the white space between its tokens changes. */
+export function formatJson(text) {
+  const lines = jsonLines(text.match(JSON_TOKEN)).map(joinTokens);
+  return lines.join("\n") + (text.endsWith("\n") ? "\n" : "");
+}
 
 /** Return the lines of a hex dump of a binary string. */
 export function hexLines(binary) {
@@ -151,7 +161,7 @@ function compareLines(before, after) {
 
 function formattedStrings(value) {
   if (value == null) return [];
-  return linesOf(value).map((line) => line.map(([, text]) => text).join(""));
+  return linesOf(value).map(joinTokens);
 }
 
 const diffStoredLines = (before, after) =>

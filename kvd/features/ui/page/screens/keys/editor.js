@@ -6,7 +6,7 @@ import { perUser, session, storeIndex } from "../../data/session.js";
 import { isResultOf, saveKey, useWrite } from "../../data/writes.js";
 import { binaryOf, decodeValue, readBinaryFile } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
-import { isJson, parsesAsJson } from "../../lib/lines.js";
+import { formatJson, isJson, parsesAsJson } from "../../lib/lines.js";
 import { INDEX_TERMS, link, navigate, withSlash } from "../../lib/paths.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
@@ -131,6 +131,18 @@ const TextField = ({ draft, update }) => html`
     onInput=${(event) => update({ text: event.target.value, file: undefined })}
   />`;
 
+function FormatButton({ draft: { text }, update }) {
+  const isValid = useMemo(() => parsesAsJson(text), [text]);
+  return html`
+    <${Button}
+      disabled=${!isValid}
+      title=${isValid ? "Changes only white space." : "The text is not valid JSON."}
+      onClick=${() => update({ text: formatJson(text) })}
+    >
+      Format JSON
+    <//>`;
+}
+
 const FileSummary = ({ name, binary }) => html`
   <p>New value: ${format.bytes(binary.length)} from ${name}.</p>`;
 
@@ -183,6 +195,7 @@ function DraftForm({ draft, update, problem, notice, onReview, onCancel }) {
     <p class="problem" role="alert">${problem}</p>
     <p class="tools">
       <button class="button" disabled=${needsFile(draft) && !draft.file}>Review</button>
+      ${!needsFile(draft) && html`<${FormatButton} draft=${draft} update=${update} />`}
       <${Button} onClick=${onCancel}>Cancel<//>
     </p>`;
   return html`
