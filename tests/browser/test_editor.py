@@ -118,3 +118,31 @@ def test_format_json_changes_only_white_space(member, panel, open_versions):
     click(panel, "Edit")
     panel.get_by_label("Value").fill("[1 2]")
     expect(panel.get_by_role("button", name="Format JSON")).to_be_disabled()
+
+
+@BOTH_APIS
+def test_duplicate_copies_the_exact_bytes(member, panel, open_versions, api):
+    for value in ("a\r\nb\né\r", "\0\udcff" if api == "v3" else "\0"):
+        path = open_versions(api, value)
+        click(panel, "Duplicate")
+        save(panel)
+        assert read_key(member, api, f"{path}-copy") == value
+
+
+@BOTH_APIS
+def test_duplicate_never_overwrites(member, panel, open_versions, api):
+    set_key(member, api, "/taken", "kept")
+    source = open_versions(api, "kept")
+    click(panel, "Duplicate")
+    panel.get_by_label("Value").fill("changed")
+    for path in ("/taken", source):
+        panel.get_by_label("Path").fill(path)
+        click(panel, "Review", "Save")
+        expect(panel.get_by_role("alert")).to_have_text("This key already exists.")
+        assert read_key(member, api, path) == "kept"
+
+
+def test_v2_value_that_json_cannot_carry_is_never_copied(panel, open_versions):
+    open_versions("v2", "\udcfe", "\udcff")
+    for name in ("Duplicate", "Restore"):
+        expect(panel.get_by_role("button", name=name)).to_have_count(0)

@@ -23,6 +23,7 @@ import { placeId } from "./tree-model.js";
  * @property {string} [original] The text that the editor was opened with.
  * @property {{name: string, binary: string}} [file] The value instead of `text`.
  * @property {string} ttl Seconds as typed. Empty keeps the TTL.
+ * @property {boolean} [isDuplicate] Whether it may only create a key, never replace it.
  * @property {boolean} [isUnconfirmed] Whether an attempt to save it may have succeeded.
  * @property {number} [sentAfter] The store's index before that attempt.
  */
@@ -59,6 +60,17 @@ const copyOf = ({ text, binary }, name) => ({
 export function startRestore(entry, { index, after }) {
   const name = `${INDEX_TERMS[entry.root]} ${format.number(index)}`;
   drafts().set(placeId(entry), { ...createDraft(entry), ...copyOf(after, name) });
+}
+
+/** Make the editor of a key's Entry open with a new key that has the same value. */
+export function startDuplicate(entry) {
+  drafts().set(placeId(entry), {
+    ...copyOf(entry, entry.path),
+    base: null,
+    path: `${entry.path}-copy`,
+    ttl: "",
+    isDuplicate: true,
+  });
 }
 
 /**
@@ -233,7 +245,7 @@ function Review({ draft, canEdit, isSaving, onSave, onBack }) {
     <div class="edit">
       ${!draft.base && html`<p>Creates <b class="mono">${draft.path}</b>.</p>`}
       <${DraftChange} draft=${draft} />
-      ${draft.ttl !== "" && html`<p>TTL: ${ttl}.</p>`}
+      ${(draft.ttl !== "" || draft.isDuplicate) && html`<p>TTL: ${ttl}.</p>`}
       ${!canEdit && html`<p class="problem">${EDITING_ENDED}</p>`}
       <p class="tools" aria-live="polite">
         ${(canEdit || isSaving) && saveButton}
@@ -332,6 +344,7 @@ function renderNotice(draft, changed, { resolve, showKey, close }) {
   if (draft.isUnconfirmed && isResultOf(changed, toWrite(changed.root, draft))) {
     return html`<${ValueArrived} onDone=${showKey} />`;
   }
+  if (draft.isDuplicate) return null;
   return html`
     <${Conflict}
       draft=${draft}

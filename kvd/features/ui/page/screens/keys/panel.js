@@ -1,5 +1,6 @@
 // The middle of the Keys screen: the open key or directory, or a form that changes it.
 
+import { isCopyable } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
 import {
   ancestorsOf,
@@ -15,7 +16,7 @@ import { Button, ChoiceLink, CopyButton, copyText } from "../../widgets/controls
 import { useShortcuts } from "../../widgets/keyboard.js";
 import { Failure, ReadablePaths, Waiting } from "../../widgets/status.js";
 import { KeyHistory, KeyValue } from "./content.js";
-import { Editor, hasDraft, startRestore } from "./editor.js";
+import { Editor, hasDraft, startDuplicate, startRestore } from "./editor.js";
 import { describeContents, EmptyStore, Entries } from "./entries.js";
 import { DeleteForm } from "./remove.js";
 
@@ -36,12 +37,18 @@ function Breadcrumbs({ root, path }) {
     </h1>`;
 }
 
-function EditButtons({ entry: { root, path, kind }, setMode }) {
+function EditButtons({ entry, setMode }) {
+  const { root, path, kind } = entry;
+  const duplicate = () => {
+    startDuplicate(entry);
+    setMode("edit");
+  };
   const button = (mode, label) =>
     html`<${Button} onClick=${() => setMode(mode)}>${label}<//>`;
   useShortcuts(kind === "key" ? { e: () => setMode("edit") } : {});
   return html`
     ${kind === "key" ? button("edit", "Edit") : button("edit", "New key")}
+    ${isCopyable(entry) && html`<${Button} onClick=${duplicate}>Duplicate<//>`}
     ${kind !== "missing" && path !== topOf(root) && button("delete", "Delete")}`;
 }
 
