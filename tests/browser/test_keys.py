@@ -195,6 +195,16 @@ def test_binary_value_can_be_downloaded(member, open_key, tmp_path):
     assert Path(download.value.path()).read_bytes() == BYTES
 
 
+def test_binary_value_shows_its_first_4_kib_as_text_and_hex(visit, member):
+    start = "k8s\0\udcffcafé"
+    padding = "\0" * (4096 - len(start.encode(errors="surrogateescape")) - len("last"))
+    put_v3(member, {"pod": f"{start}{padding}last omitted"})
+    shown = visit(member.url, "#/v3/pod").page.locator("main#keys article")
+    expect(shown.locator(".lines")).to_have_text("k8s·café·last")
+    click(shown, "Hex")
+    expect(shown.locator(".lines")).to_contain_text("6b 38 73 00 ff")
+
+
 def test_v2_value_that_json_cannot_carry_is_not_offered_for_download(member, open_key):
     put(member, "/bytes", "a\udcffb")
     _, shown = open_key("/bytes")

@@ -43,6 +43,12 @@ function printableText(binary) {
   }
 }
 
+/** Return the UTF-8 text in a binary string, with a dot per run of other bytes. */
+export function readableText(binary) {
+  const text = new TextDecoder().decode(arrayOf(binary));
+  return text.replace(/(?:(?![\t\n])[\p{C}\ufffd])+/gu, "·");
+}
+
 /** Return `{size, preview}` for a listing. A binary value has no preview. */
 export function previewOf(binary) {
   const text = printableText(binary);

@@ -2,7 +2,7 @@
 
 import { HISTORY_MAX } from "../../data/entry.js";
 import { REPLAYED } from "../../data/watch.js";
-import { arrayOf, isCopyable, isOmitted } from "../../lib/bytes.js";
+import { arrayOf, isCopyable, isOmitted, readableText } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
 import { diffValues, isJson } from "../../lib/lines.js";
 import { nameOf } from "../../lib/paths.js";
@@ -11,7 +11,8 @@ import { Button } from "../../widgets/controls.js";
 import { WatchNotice } from "../../widgets/status.js";
 import { Diff, describeValue, HexDump, Value, VIEWS } from "../../widgets/value.js";
 
-const PREVIEW_BYTES = 256;
+const PREVIEW_BYTES = 4096;
+const PREVIEW_VIEWS = ["Text", "Hex"];
 const CHANGE_LINES = 12;
 const DOWNLOAD_MS = 10_000;
 const HISTORY_SCOPES = {
@@ -36,14 +37,32 @@ function download({ path, binary }) {
   setTimeout(() => URL.revokeObjectURL(anchor.href), DOWNLOAD_MS);
 }
 
+function ViewChoice({ views, current, onChoose }) {
+  const renderView = (name) => html`
+    <button aria-pressed=${name === current} onClick=${() => onChoose(name)}>
+      ${name}
+    </button>`;
+  return html`
+    <div class="choice" role="group" aria-label="Display format">
+      ${views.map(renderView)}
+    </div>`;
+}
+
 function DownloadableValue({ entry }) {
+  const [view, setView] = useState(PREVIEW_VIEWS[0]);
+  const start = entry.binary.slice(0, PREVIEW_BYTES);
+  const preview =
+    view === "Hex"
+      ? html`<${HexDump} binary=${start} />`
+      : html`<${Value} text=${readableText(start)} view="Raw" />`;
   const kind = entry.isText ? "" : "Binary, ";
   const extent = entry.size > PREVIEW_BYTES ? " (preview)" : "";
   return html`
     <${Heading} title="Value" note=${kind + format.bytes(entry.size) + extent}>
-      <div class="choice"><${Button} onClick=${() => download(entry)}>Download<//></div>
+      <${ViewChoice} views=${PREVIEW_VIEWS} current=${view} onChoose=${setView} />
+      <${Button} onClick=${() => download(entry)}>Download<//>
     <//>
-    <${HexDump} binary=${entry.binary.slice(0, PREVIEW_BYTES)} />`;
+    ${preview}`;
 }
 
 /** Return the positions of the lines that the last update of `text` has changed. */
@@ -68,15 +87,9 @@ function TextValue({ text, size }) {
   const note = useMemo(() => describeValue(text, size), [text, size]);
   const freshLines = useFreshLines(text);
   const view = views.includes(preferredView) ? preferredView : views[0];
-  const renderView = (name) => html`
-    <button aria-pressed=${name === view} onClick=${() => setPreferredView(name)}>
-      ${name}
-    </button>`;
   return html`
     <${Heading} title="Value" note=${note}>
-      <div class="choice" role="group" aria-label="Display format">
-        ${views.map(renderView)}
-      </div>
+      <${ViewChoice} views=${views} current=${view} onChoose=${setPreferredView} />
     <//>
     <${Value} text=${text} view=${view} freshLines=${freshLines} />`;
 }
