@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
+import sys
 from base64 import b64encode
 from pathlib import Path
 
@@ -11,7 +13,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import delete, put, put_v3, read_key, set_key, write
-from tests.browser.visit import allow_changes, click
+from tests.browser.visit import allow_changes, click, keys_link
 from tests.support.polling import until
 from tests.support.ttls import LONG_TTL, Countdown
 
@@ -311,6 +313,23 @@ def test_breadcrumbs_link_to_directories_without_a_name(visit, member):
     heading = visit(member.url, "#/v3//crumb//key").page.locator("article h1")
     expect(heading).to_have_text("v3 /crumb//key")
     expect(heading.get_by_role("link")).to_have_text(["v3", "/", "crumb", "/"])
+
+
+@pytest.mark.parametrize(("api", "path"), [("v2", "/it's $x/"), ("v3", "-it's $x/")])
+def test_export_command_exports_the_open_directory(visit, member, tmp_path, api, path):
+    set_key(member, api, f"{path}inside", "1")
+    set_key(member, api, f"{path[:-1]}outside", "1")
+    page = visit(member.url, keys_link(api, path)).page
+    command = (
+        page.locator("code", has_text="export").text_content().removesuffix("Copy")
+    )
+    kvctl = f"{Path(sys.executable).with_name('kvctl')} --endpoints {member.url}"
+    subprocess.run(
+        ["bash", "-c", command.replace("kvctl", kvctl)], cwd=tmp_path, check=True
+    )
+    exported = (tmp_path / "keys.jsonl").read_text()
+    assert "inside" in exported
+    assert "outside" not in exported
 
 
 class TestChanges:

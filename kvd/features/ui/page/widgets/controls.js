@@ -46,7 +46,8 @@ export function CopyButton({ text, children = "Copy", ...attributes }) {
     <${Button} onClick=${copy} ...${attributes}>${isCopied ? "Copied" : children}<//>`;
 }
 
-function quoteWord(text) {
+/** Quote one word of a shell command, such as the value of an option. */
+export function quoteWord(text) {
   if (/^[\w@%+=:,./-]+$/.test(text)) return text;
   // Pasted control characters could start another command.
   const escaped = text

@@ -5,7 +5,7 @@ import { hasLostQuorum, session } from "../../data/session.js";
 import { capitalize, format } from "../../lib/format.js";
 import { CLIENT_URL, encodePath, INDEX_TERMS } from "../../lib/paths.js";
 import { html } from "../../lib/preact.js";
-import { Button, Command, shellQuote } from "../../widgets/controls.js";
+import { Button, Command, quoteWord, shellQuote } from "../../widgets/controls.js";
 import { Ttl } from "../../widgets/status.js";
 import { Facts } from "../../widgets/table.js";
 import { describeContents } from "./entries.js";
@@ -59,9 +59,16 @@ function readCommands({ root, path, kind }) {
   ];
 }
 
+function exportCommand({ root, path }) {
+  const command = `kvctl ${root === "v2" ? "--api 2 " : ""}export keys.jsonl`;
+  return path ? `${command} --prefix ${quoteWord(path)}` : command;
+}
+
 /** The sidebar for an Entry that was read from `member`. It is empty without one. */
 export function About({ entry, member, onQuorumRead }) {
   if (!entry || entry.kind === "missing") return html`<aside class="aside" />`;
+  const commands = readCommands(entry);
+  if (entry.kind === "directory") commands.push(exportCommand(entry));
   return html`
     <aside class="aside scroll">
       <section>
@@ -74,7 +81,7 @@ export function About({ entry, member, onQuorumRead }) {
       </section>
       <section>
         <h2>Command line</h2>
-        ${readCommands(entry).map((text) => html`<${Command} text=${text} />`)}
+        ${commands.map((text) => html`<${Command} text=${text} />`)}
       </section>
     </aside>`;
 }
