@@ -57,7 +57,9 @@ def name_base_exception(app, what, name, obj, options, lines):
 
 
 def tidy_signature(app, what, name, obj, options, signature, returns):
-    """Replace the reprs of functions and factory-made default values."""
+    """Hide internal constructors, and the reprs of functions and factory defaults."""
+    if what == "class" and re.search(r"\b(Proxy|ClientSession)\b", signature or ""):
+        return "", None
     unprintable = r"<(?:function|class) [^,]*>|\bNOTHING\b"
     return signature and re.sub(unprintable, "...", signature), returns
 

@@ -78,6 +78,20 @@ def test_documentation_search_ranks_design_pages_last(browser, manual, query):
     assert is_design == sorted(is_design)
 
 
+@pytest.mark.parametrize("module", ["sync", "aio", "v2", "v3"])
+def test_python_reference_starts_with_the_client_and_hides_internal_types(
+    browser, manual, module
+):
+    with browser.new_page(java_script_enabled=False) as page:
+        page.goto((manual / f"reference/python-api/client-{module}.html").as_uri())
+        signatures = page.locator("dt.sig").all_text_contents()
+
+    assert f"kvd.client.{module}.Client(" in signatures[0]
+    assert not [
+        text for text in signatures if "Proxy" in text or "ClientSession" in text
+    ]
+
+
 def layout_problems(page):
     """Return the start of the text of whatever is too wide, by the window's width."""
     problems = {}

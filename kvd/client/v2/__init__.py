@@ -26,8 +26,8 @@ from kvd.client.v2.values import Event, Node, Response, Role, User, Version
 from kvd.client.v2.watch import Change, Relisted, Watch
 
 __all__ = [
+    "Client",  # The reference follows this order.
     "Change",
-    "Client",
     "DirectoryNotEmpty",
     "Event",
     "EventIndexCleared",

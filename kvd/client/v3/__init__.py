@@ -34,10 +34,10 @@ from kvd.client.v3.messages import (
 from kvd.client.v3.watch import Change, Changes, Event, Relisted, Watch
 
 __all__ = [
+    "Client",  # The reference follows this order.
     "AuthenticationFailed",
     "Change",
     "Changes",
-    "Client",
     "Compacted",
     "Compare",
     "Delete",
