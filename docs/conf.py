@@ -4,6 +4,7 @@ import builtins
 import re
 from pathlib import Path
 
+from docutils import nodes
 from sphinx import addnodes
 from zope.interface.interface import InterfaceClass
 
@@ -73,7 +74,24 @@ def ignore_external_reference(app, domain, node):
     return True if node["refdomain"] == "py" and (parent or is_builtin) else None
 
 
+def index_error_messages(app, doctree):
+    """Index the messages in the troubleshooting tables, so that a search finds them."""
+    if app.env.docname != "operations/troubleshooting":
+        return
+    anchors = {}
+    for number, row in enumerate(doctree.findall(nodes.row)):
+        anchor = f"message-{number}"
+        row["ids"].append(anchor)
+        for literal in row[0].findall(nodes.literal):
+            anchors.setdefault(" ".join(literal.astext().split()), anchor)
+    # Unlike index entries, objects stay searchable after an incremental build.
+    for message, anchor in anchors.items():
+        app.env.get_domain("std").note_object("message", message, anchor)
+
+
 def setup(app):
+    app.add_crossref_type("message", "message", objname="error message")
+    app.connect("doctree-read", index_error_messages)
     app.connect("autodoc-skip-member", skip_member)
     app.connect("autodoc-process-docstring", name_base_exception)
     app.connect("autodoc-process-signature", tidy_signature)
