@@ -2,28 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container
 from typing import Any, Final
 from urllib.parse import SplitResult, urlsplit
 
 import attrs
 
 from kvd.config import Config
-from kvd.config.setting import Setting
 
 _ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 -- only compared, never bound
 _DEFAULTS: Final = Config()
 
 
 def replace_localhost_defaults(
-    config: Config, given: Mapping[str, Setting], default_host: Callable[[], str]
+    config: Config, given: Container[str], default_host: Callable[[], str]
 ) -> tuple[Config, list[str]]:
     """
     Replace advertised localhost defaults with the address of the default route.
 
     As in etcd, this applies to a member that listens on 0.0.0.0.
 
-    :param given: the settings that were given explicitly, by option name.
+    :param given: the names of the options that were set explicitly.
     :param default_host: returns the address of the default route, or an empty string.
     :return: the new configuration, and warnings to log.
     """
@@ -36,8 +35,6 @@ def replace_localhost_defaults(
         by_default = getattr(config, advertised) == getattr(_DEFAULTS, advertised)
         if first.hostname == _ALL_INTERFACES and by_default:
             ports[advertised] = first
-    if _is_standalone_image(config, given):
-        ports.pop("initial_advertise_peer_urls", None)
     if not ports:
         return config, []
     host = default_host()
@@ -59,19 +56,3 @@ def replace_localhost_defaults(
         urls["initial_cluster"] = ((config.name, own),)
     changed = attrs.evolve(config, **urls)
     return changed, [f"{names}: advertising {shown}, the address of the default route"]
-
-
-def _is_standalone_image(config: Config, given: Mapping[str, Setting]) -> bool:
-    """
-    Return whether only the image's defaults open the peer port of an unnamed member.
-
-    Nothing suggests that it will have peers, so it advertises localhost to them. It can
-    then bootstrap without listening for a cluster that it has lost.
-    """
-    listen = given.get("listen-peer-urls")
-    return (
-        listen is not None
-        and listen.is_default
-        and config.listen_peer_urls == (listen.text,)  # Peer TLS changes the scheme.
-        and config.initial_cluster == _DEFAULTS.initial_cluster
-    )

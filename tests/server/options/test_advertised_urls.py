@@ -6,7 +6,6 @@ import attrs
 import pytest
 
 from kvd.config import Config
-from kvd.config.setting import Setting
 from kvd.server.options.advertised_urls import replace_localhost_defaults
 from kvd.server.options.load import load
 
@@ -15,8 +14,7 @@ EVERYWHERE = ("http://0.0.0.0:3380",)
 
 def apply_reachable_urls(given=(), host="192.0.2.7", **fields):
     config = attrs.evolve(Config(), **fields)
-    settings = dict.fromkeys(given, Setting("", "kvd.yml:1"))
-    return replace_localhost_defaults(config, settings, lambda: host)
+    return replace_localhost_defaults(config, given, lambda: host)
 
 
 def test_default_peer_url_is_replaced_by_the_default_route_address():
@@ -57,7 +55,7 @@ def test_default_route_address_does_not_replace_an_explicit_initial_cluster():
 )
 def test_default_route_address_does_not_replace_explicit_advertised_urls(fields):
     config = attrs.evolve(Config(), **fields)
-    assert replace_localhost_defaults(config, {}, lambda: pytest.fail("asked")) == (
+    assert replace_localhost_defaults(config, (), lambda: pytest.fail("asked")) == (
         config,
         [],
     )

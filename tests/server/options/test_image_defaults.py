@@ -44,15 +44,11 @@ def test_every_source_overrides_an_image_default_without_a_warning(source):
     assert "data-dir" not in str(loaded.warnings)
 
 
-def test_image_without_settings_bootstraps_without_listening_for_peers():
-    assert listening_seconds(load_in_image().config) == 0
-
-
-@pytest.mark.parametrize("file", ["name: m1", "listen-peer-urls: http://0.0.0.0:2380"])
-def test_image_that_may_get_peers_advertises_its_address_and_listens_for_them(file):
-    config = load_in_image(file).config
-    assert config.initial_advertise_peer_urls == ("http://10.0.0.1:2380",)
-    assert listening_seconds(config) == 6
+def test_image_listens_for_peers_unless_its_peer_port_is_on_loopback():
+    """By default it advertises the container's address, so its cluster can grow."""
+    assert listening_seconds(load_in_image().config) == 6
+    alone = load_in_image(KVD_LISTEN_PEER_URLS="http://localhost:2380")
+    assert listening_seconds(alone.config) == 0
 
 
 def test_client_tls_options_secure_the_default_client_port():
