@@ -348,7 +348,7 @@ class Bootstrap:
             {identity.member_id: UNKNOWN}, self._feature_level_max
         )
         transport = self._start_transport(identity, (), own_list, persistence)
-        self._on_waiting("any cluster that expects a member at this address")
+        # Do not call on_waiting, or twistd would report a successful start.
         await self._run_cancellable(
             listen_for_peers(self._reactor, seconds, lambda: transport.expected_by)
         )

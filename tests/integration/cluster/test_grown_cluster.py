@@ -13,6 +13,7 @@ from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 pytestmark = pytest.mark.netns
 
 KVD = [sys.executable, "-P", "-c", "from kvd.cli.command import main; main()"]
+TWISTD = [sys.executable, "-P", "-c", "from twisted.scripts.twistd import run; run()"]
 PEER_URLS = {number: f"https://10.10.0.{number}:2380" for number in (1, 2)}
 
 
@@ -67,3 +68,9 @@ def test_emptied_first_member_with_peer_tls_exits_and_is_not_restarted(lan, tmp_
     assert "connecting from 10.10.0.2" in done.stderr
     assert "Traceback" not in done.stderr
     assert not list(tmp_path.glob("m1/member/wal/*"))
+
+    daemon = [*TWISTD, "--pidfile=", f"--logfile={tmp_path}/twistd.log", "kvd"]
+    options = command(tmp_path, 1)[len(KVD) :]
+    done = lan.run(lan.host(1), *daemon, *options, seconds=WAIT_TIMEOUT_SECONDS)
+    assert done.returncode == 1
+    assert "would create a second cluster" in done.stderr
