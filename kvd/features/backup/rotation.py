@@ -33,7 +33,7 @@ NAME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 
 _TIMESTAMP_NAME: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 _SPARED_MARKER: Final = "member/spared"
-_HAS_LATER_DATA: Final = "it has a higher Raft index than the backup that followed it"
+_HAS_LATER_DATA: Final = "it has a higher Raft index or term than the next backup"
 
 
 @attrs.frozen
@@ -42,6 +42,12 @@ class _Lineage:
 
     cluster_id: int
     directory_id: int
+
+
+@attrs.frozen
+class _LogEnd:
+    index: int
+    term: int
 
 
 def rotate_backups(parent_dir: str, newest: str, *, keep: int) -> Iterator[str]:
@@ -104,8 +110,10 @@ def _reason_to_spare(path: str, later: Sequence[str]) -> str:
     except (OSError, StorageError) as error:
         return f"it cannot be identified ({error})"
     for other in later:
-        if _has_lineage(other, lineage) and (index := _last_index(other)):
-            return _HAS_LATER_DATA if _last_index(path) > index else ""
+        if _has_lineage(other, lineage) and (new := _log_end(other)):
+            old = _log_end(path)
+            is_ahead = old and (old.index > new.index or old.term > new.term)
+            return _HAS_LATER_DATA if is_ahead else ""
     return "it is the newest backup of another cluster or data directory"
 
 
@@ -131,11 +139,11 @@ def _has_lineage(path: str, wanted: _Lineage) -> bool:
     return found == wanted
 
 
-def _last_index(path: str) -> int:
-    """Return the Raft index that a backup reaches, or 0 if it cannot be restored."""
+def _log_end(path: str) -> _LogEnd | None:
+    """Return the last Raft entry of a backup, or None if it cannot be restored."""
     steps = read_contents(RealDisk(), StorageSettings(data_dir=path), pause=time.sleep)
     try:
         with closing(run_to_completion(steps)) as contents:
-            return contents.last_index
+            return _LogEnd(contents.last_index, contents.last_term)
     except StorageError:
-        return 0
+        return None

@@ -20,7 +20,9 @@ class NightlyJob(BackupRunner):
 
     day = 0
 
-    def night(self, index, *, cluster=1, directory=1, has_origin=True, status=0):
+    def night(
+        self, index, *, term=1, cluster=1, directory=1, has_origin=True, status=0
+    ):
         """Back up a member with these IDs, whose log ends at ``index``."""
         data = self.directory / "d"
         shutil.rmtree(data, ignore_errors=True)
@@ -28,7 +30,7 @@ class NightlyJob(BackupRunner):
         member.settings = attrs.evolve(member.settings, data_dir=str(data))
         member.recover()
         member.do(member.persistence.initialize(Identity(1, cluster)))
-        member.save(state(commit=index), entries(1, index))
+        member.save(state(term, commit=index), entries(1, index, term))
         member.close()
         encoded = encode_directory_identity(DirectoryIdentity(directory))
         (data / "member/folder").write_bytes(encoded)
@@ -82,6 +84,13 @@ def test_backup_from_before_a_loss_stays_after_its_index_is_overtaken(job, has_o
     job.nights(2, 7, 8, 9, 10)
     assert job.days() == [2, 6, 7]
     assert "higher Raft index" in job.err
+
+
+def test_lower_term_reveals_a_loss_although_the_index_is_higher(job):
+    job.nights(5, term=3, has_origin=False)
+    job.nights(6, term=2)
+    job.nights(7, 8, 9, term=4)
+    assert job.days() == [1, 4, 5]
 
 
 def test_spared_backup_is_rotated_once_its_directory_is_back(job):
