@@ -12,11 +12,20 @@ import attrs
 from kvd.base.disk import Disk
 from kvd.errors import StorageError
 from kvd.raft.messages import Entry
-from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
+from kvd.replica.storage.data_dir import (
+    DataDir,
+    Identity,
+    StorageSettings,
+    storage_error_from,
+)
 from kvd.replica.storage.live_view import LiveDataDirView
 from kvd.replica.storage.recovery import NO_SNAPSHOT, reconcile_snapshot_with_wal
 from kvd.replica.storage.replay import WalReplay
-from kvd.replica.storage.second_wal import has_second_wal
+from kvd.replica.storage.second_wal import (
+    check_second_wal,
+    recorded_wal_position,
+    reject_stale_wal,
+)
 from kvd.replica.storage.segments import list_segments
 from kvd.replica.storage.snapshots import (
     READ_BYTES_MAX,
@@ -146,23 +155,20 @@ def _try_read_contents(
     view = LiveDataDirView(disk, data)
     try:
         identity = data.peek_identity()
-        view.open_files()
-        contents = yield from _assemble_contents(view, data, identity)
-        if has_second_wal(disk, data):
-            note = (
-                f"{data.default_wal_dir} holds a second WAL, which was ignored; check "
-                f"that the member uses {data.wal_dir}"
-            )
-            contents = attrs.evolve(contents, notes=(*contents.notes, note))
-    except BaseException:
+        return (yield from _assemble_contents(disk, view, data, identity))
+    except BaseException as error:
         view.close()
+        if isinstance(error, OSError):
+            raise storage_error_from(error) from error
         raise
-    return contents
 
 
 def _assemble_contents(
-    view: LiveDataDirView, data: DataDir, identity: Identity
+    disk: Disk, view: LiveDataDirView, data: DataDir, identity: Identity
 ) -> Generator[str, None, DataDirContents]:
+    # Read this first, because a member that starts now records a later position.
+    recorded = recorded_wal_position(disk, data)
+    view.open_files()
     notes: list[str] = []
     newest = NO_SNAPSHOT
     for name in view.snapshots:
@@ -171,6 +177,7 @@ def _assemble_contents(
         if file is not None:
             newest = file
             break
+    notes += yield from check_second_wal(disk, data, identity, newest)
     segments = list_segments(data.wal_dir, view.log)
     if not segments:
         raise StorageError("the WAL is missing", path=data.wal_dir)
@@ -186,6 +193,7 @@ def _assemble_contents(
     yield from replay.run()
     if replay.next_segment_path and not view.has_next_segment(replay.next_segment_path):
         raise StorageError("this WAL segment is missing", path=replay.next_segment_path)
+    reject_stale_wal(data, replay, recorded)
     reconcile_snapshot_with_wal(newest, replay, data.snap_dir, notes)
     return DataDirContents(
         identity=identity,

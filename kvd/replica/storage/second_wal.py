@@ -1,27 +1,27 @@
 """
-Finds a WAL that was left in ``member/wal`` although ``wal-dir`` is set.
+Keeps a start or a backup from reading a stale copy of the WAL.
 
-A start or a backup without that option would read it, and silently miss later writes.
+Moving the WAL can leave a copy in ``member/wal``, in a former ``wal-dir`` or under a
+mount point. The first can be found. The others are recognized when they are read,
+because the data directory records how far the WAL had reached.
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator
 
-from kvd.base.disk import Disk
+from kvd.base.disk import DISK_FULL, Disk
 from kvd.errors import StorageError
 from kvd.replica.storage.data_dir import DataDir, Identity
 from kvd.replica.storage.replay import WalReplay
 from kvd.replica.storage.segments import WAL_SUFFIX, list_segments
 from kvd.replica.storage.snapshots import SnapshotFile
-from kvd.replica.storage.tail import START
-
-
-def has_second_wal(disk: Disk, data: DataDir) -> bool:
-    """Return whether ``member/wal`` has segments, but is not the WAL directory."""
-    if data.wal_dir == data.default_wal_dir or not disk.exists(data.default_wal_dir):
-        return False
-    return bool(_segment_names(disk, data)) and not _is_same_directory(disk, data)
+from kvd.replica.storage.tail import (
+    START,
+    WalPosition,
+    last_synced_position,
+    sync_marker_name,
+)
 
 
 def check_second_wal(
@@ -35,7 +35,7 @@ def check_second_wal(
     :raises StorageError: a second WAL may still be usable. The data is not corrupt, so
         the error has no path, and autopilot leaves the data in place.
     """
-    if not has_second_wal(disk, data):
+    if not _has_second_wal(disk, data):
         return []
     if identity is not None and (yield from _is_obsolete(disk, data, identity, newest)):
         warning = (
@@ -51,6 +51,13 @@ def check_second_wal(
         "current one's files to wal-dir if they are not there "
         "(docs/operations/troubleshooting.rst, A member has two WALs)"
     )
+
+
+def _has_second_wal(disk: Disk, data: DataDir) -> bool:
+    """Return whether ``member/wal`` has segments, but is not the WAL directory."""
+    if data.wal_dir == data.default_wal_dir or not disk.exists(data.default_wal_dir):
+        return False
+    return bool(_segment_names(disk, data)) and not _is_same_directory(disk, data)
 
 
 def _segment_names(disk: Disk, data: DataDir) -> list[str]:
@@ -69,10 +76,7 @@ def _is_same_directory(disk: Disk, data: DataDir) -> bool:
 def _is_obsolete(
     disk: Disk, data: DataDir, identity: Identity, newest: SnapshotFile
 ) -> Generator[str, None, bool]:
-    """Return whether recovery would reject the second WAL for ending too early."""
-    if not newest.own:
-        # Recovery accepts any WAL that ends before a snapshot from the leader.
-        return False
+    """Return whether the second WAL ends before the newest snapshot."""
     directory = data.default_wal_dir
     try:
         replay = WalReplay(
@@ -88,3 +92,48 @@ def _is_obsolete(
     except StorageError:  # Its end is unknown, so it may be the newer one.
         return False
     return replay.state.last_index < newest.meta.index
+
+
+def record_wal_position(disk: Disk, data: DataDir, position: WalPosition) -> None:
+    """
+    Record the WAL's durable end in the data directory, if the WAL is stored elsewhere.
+
+    Each start appends a record first, so all earlier copies end before that position.
+    """
+    is_inside = data.wal_dir == data.default_wal_dir and (
+        disk.file_system_id(data.wal_dir) == disk.file_system_id(data.member_dir)
+    )
+    before = recorded_wal_position(disk, data)
+    # After the WAL has moved back, the former wal-dir may still have a copy.
+    if is_inside and before == START:
+        return
+    try:
+        disk.create(_marker_path(data, position)).close()
+        disk.remove(_marker_path(data, before))
+    except OSError as error:
+        if error.errno not in DISK_FULL:
+            raise
+    disk.sync_directory(data.member_dir)
+
+
+def recorded_wal_position(disk: Disk, data: DataDir) -> WalPosition:
+    """Return the position that :func:`record_wal_position` stored, or ``START``."""
+    return last_synced_position(disk.list(data.member_dir))
+
+
+def reject_stale_wal(data: DataDir, replay: WalReplay, recorded: WalPosition) -> None:
+    """
+    Check that a replayed WAL reaches the position that the data directory records.
+
+    :raises StorageError: it does not. As in :func:`check_second_wal`, there is no path.
+    """
+    if WalPosition(replay.segments[-1].sequence, replay.size) < recorded:
+        raise StorageError(
+            f"the WAL in {data.wal_dir} is older than the one that this member last "
+            "ran with. Check that wal-dir is correct and that the WAL's disk is "
+            "mounted (docs/operations/troubleshooting.rst, A member has two WALs)"
+        )
+
+
+def _marker_path(data: DataDir, position: WalPosition) -> str:
+    return f"{data.member_dir}/{sync_marker_name(position)}"

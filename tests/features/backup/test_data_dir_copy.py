@@ -298,7 +298,7 @@ def test_backup_retries_when_source_files_are_deleted_concurrently():
 
     def work():
         looks.append(1)
-        if len(looks) in {2, 5}:  # Between listing the snapshots and opening one.
+        if len(looks) in {3, 6}:  # Between listing the snapshots and opening one.
             index = len(looks)
             machine.disk.before_read = lambda: None
             for item in range(index, index + 3):
@@ -406,8 +406,8 @@ def test_backup_succeeds_while_the_member_keeps_rotating_its_wal():
 def test_planted_bug_dropping_the_last_backup_entry_is_caught(monkeypatch):
     real = contents_module._assemble_contents
 
-    def forgetful(view, data, identity):
-        whole = yield from real(view, data, identity)
+    def forgetful(disk, view, data, identity):
+        whole = yield from real(disk, view, data, identity)
         if identity != IDENTITY:
             return whole
         return attrs.evolve(whole, entries=whole.entries[:-1])

@@ -1,5 +1,7 @@
 """With ``wal-dir``, a member does not start beside a usable WAL in ``member/wal``."""
 
+import copy
+import errno
 import shutil
 
 import attrs
@@ -9,7 +11,7 @@ from kvd.base.disk import RealDisk
 from kvd.errors import CorruptionError, StorageError
 from kvd.replica.storage.contents import read_contents
 from tests.replica.storage.backup_helpers import run
-from tests.replica.storage.fakes import StorageFixture, entries, meta_at, state
+from tests.replica.storage.fakes import WAL, StorageFixture, entries, meta_at, state
 
 
 class Member(StorageFixture):
@@ -21,7 +23,22 @@ class Member(StorageFixture):
         self.settings = attrs.evolve(self.settings, data_dir=str(directory / "data"))
         self.open().save(state(commit=6), entries(1, 6))
         self.close()
-        self.settings = attrs.evolve(self.settings, wal_dir=str(self.outer))
+        self.use(self.outer)
+
+    def use(self, wal_dir):
+        self.settings = attrs.evolve(self.settings, wal_dir=str(wal_dir))
+        return self
+
+    def read_for_a_backup(self):
+        contents, _ = run(read_contents(self.disk, self.settings, pause=float))
+        contents.close()
+        return contents
+
+    def assert_wal_is_stale(self):
+        for read in (self.open, self.read_for_a_backup):
+            with pytest.raises(StorageError, match="is older than") as caught:
+                read()
+            assert not isinstance(caught.value, CorruptionError)
 
     def run_beside_a_leftover(self, snapshot_index, *, received=False):
         """Continue on a copy of the WAL, as earlier releases allowed."""
@@ -87,21 +104,16 @@ def test_leftover_that_reaches_the_snapshot_is_rejected(member, snapshot_index):
     member.assert_refuses_to_start()
 
 
-def test_leftover_that_ends_before_the_snapshot_only_causes_a_warning(member):
-    member.run_beside_a_leftover(7)
+@pytest.mark.parametrize(("index", "received"), [(7, False), (20, True)])
+def test_leftover_that_ends_before_the_snapshot_only_causes_a_warning(
+    member, index, received
+):
+    member.run_beside_a_leftover(index, received=received)
     member.open().close()
     (note,) = member.recovered.notes
     assert note.startswith(f"{member.inner} holds an obsolete WAL")
-    member.settings = attrs.evolve(member.settings, wal_dir="")
-    with pytest.raises(CorruptionError):
-        member.open()
-
-
-def test_leftover_is_rejected_if_a_snapshot_from_the_leader_makes_it_usable(member):
-    member.run_beside_a_leftover(20, received=True)
-    member.assert_refuses_to_start()
-    member.settings = attrs.evolve(member.settings, wal_dir="")
-    member.open().close()
+    assert member.read_for_a_backup().notes == (note,)
+    member.use("").assert_wal_is_stale()
 
 
 def test_leftover_whose_end_is_unknown_is_rejected(member):
@@ -110,9 +122,76 @@ def test_leftover_whose_end_is_unknown_is_rejected(member):
     member.assert_refuses_to_start()
 
 
-def test_backup_warns_of_a_second_wal(member):
-    member.run_beside_a_leftover(5)
-    contents, _ = run(read_contents(member.disk, member.settings, pause=float))
-    contents.close()
-    assert contents.last_index == 9
-    assert f"{member.inner} holds a second WAL" in contents.notes[0]
+def test_backup_does_not_choose_between_two_usable_wals(member):
+    shutil.copytree(member.inner, member.outer)
+    with pytest.raises(StorageError, match="must have only one"):
+        member.read_for_a_backup()
+
+
+def test_copy_in_a_former_wal_dir_is_rejected(member, tmp_path):
+    member.inner.rename(member.outer)
+    member.assert_starts_without_a_warning()
+    faster = shutil.copytree(member.outer, tmp_path / "faster")
+    member.use(faster).assert_starts_without_a_warning()
+    member.use(member.outer).assert_wal_is_stale()
+    member.use(faster).assert_starts_without_a_warning()
+    assert len(list(member.inner.parent.glob("*.seal.tmp"))) == 1
+
+
+def test_copy_is_rejected_after_the_wal_has_moved_back(member):
+    member.inner.rename(member.outer)
+    member.assert_starts_without_a_warning()
+    shutil.copytree(member.outer, member.inner)
+    member.use("").assert_starts_without_a_warning()
+    shutil.rmtree(member.inner)
+    member.use(member.outer).assert_wal_is_stale()
+
+
+def test_copy_under_a_mount_point_is_rejected():
+    machine = StorageFixture().open()
+    machine.save(state(commit=6), entries(1, 6))
+    machine.close()
+    underneath = copy.deepcopy(machine.disk.directories[WAL])
+    machine.disk.file_system_id = lambda path: int(path == WAL)
+    machine.open().close()
+    machine.disk.directories[WAL] = underneath
+    with pytest.raises(StorageError, match="is older than"):
+        machine.open()
+
+
+def fail_to_create_markers(directory, number):
+    """Return a stopped member with ``wal-dir``, whose next marker there will fail."""
+    machine = StorageFixture(wal_dir="/wal").open()
+    create = machine.disk.create
+
+    def failing(path):
+        if path.startswith(directory) and path.endswith(".seal.tmp"):
+            raise OSError(number, "failed", path)
+        return create(path)
+
+    machine.disk.create = failing
+    return machine
+
+
+@pytest.mark.parametrize("directory", ["/data", "/wal"])
+def test_member_starts_without_space_for_the_marker(directory):
+    fail_to_create_markers(directory, errno.ENOSPC).reopen()
+
+
+def test_disk_error_at_the_marker_prevents_the_start():
+    with pytest.raises(StorageError, match="failed"):
+        fail_to_create_markers("/data", errno.EIO).reopen()
+
+
+def test_backup_reports_a_member_directory_that_cannot_be_listed():
+    machine = StorageFixture().open()
+    list_names = machine.disk.list
+
+    def failing(path):
+        if path == "/data/member":
+            raise OSError(errno.EIO, "failed", path)
+        return list_names(path)
+
+    machine.disk.list = failing
+    with pytest.raises(StorageError, match="/data/member: failed"):
+        run(read_contents(machine.disk, machine.settings, pause=float))
