@@ -8,6 +8,9 @@ from collections import Counter, defaultdict
 from importlib import import_module
 from typing import Protocol
 
+from mypyc.common import FAST_ISINSTANCE_MAX_SUBCLASSES
+
+from kvd.errors import KvdError
 from tests.support.pages import ROOT
 from tests.support.sources import source_nodes
 
@@ -124,7 +127,7 @@ def instantiable_subclasses(base):
 
 
 def test_no_interpreted_class_inherits_from_a_compiled_one():
-    """Natively, such a class can be defined, but raises when it is instantiated."""
+    """Natively, such a class cannot be instantiated, or is not seen as a subclass."""
     for path in (ROOT / "kvd").rglob("*.py"):
         if path.name != "__main__.py":
             import_module(module_name(path))
@@ -139,13 +142,23 @@ def test_no_interpreted_class_inherits_from_a_compiled_one():
     found = [
         f"{subclass} inherits from {base}"
         for base in bases
-        # An exception can be subclassed, but a compiled constructor may reject that.
-        if base.__init__ is not Exception.__init__
+        if base is not KvdError
         for subclass in instantiable_subclasses(base)
         if subclass.__module__.startswith("kvd.")
         and subclass.__module__ not in compiled
     ]
     assert found == []
+
+
+def test_kvd_error_is_a_safe_base_for_interpreted_exceptions():
+    """With few compiled subclasses, mypyc would compare exact types instead."""
+    compiled = [
+        subclass
+        for subclass in KvdError.__subclasses__()
+        if subclass.__module__ == KvdError.__module__
+    ]
+    assert len(compiled) > FAST_ISINSTANCE_MAX_SUBCLASSES
+    assert KvdError.__init__ is Exception.__init__
 
 
 def lines_matching(pattern):

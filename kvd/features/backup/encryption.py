@@ -23,8 +23,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from kvd.base.process.key_files import read_key_file
-from kvd.errors import ArchiveError
-from kvd.features.backup.stores import ArchiveCorrupt, ObjectStore
+from kvd.errors import ArchiveCorrupt, ArchiveError
+from kvd.features.backup.stores import ObjectStore
 
 MAGIC: Final = b"kvd-aes1"
 BLOCK_BYTES: Final = 1 << 20

@@ -19,11 +19,17 @@ import attrs
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from kvd.errors import ArchiveError, Unavailable, UnavailableReason
+from kvd.errors import (
+    ArchiveCorrupt,
+    ArchiveError,
+    NotOwner,
+    Unavailable,
+    UnavailableReason,
+)
 from kvd.features.backup import claims, timelines
 from kvd.features.backup.claims import NO_CLAIM, ArchiveClaim, generation_of
 from kvd.features.backup.source import BackupSource
-from kvd.features.backup.stores import ArchiveCorrupt, ObjectStore
+from kvd.features.backup.stores import ObjectStore
 from kvd.features.backup.timelines import BackupTimeline, Position
 from kvd.raft.messages import Entry
 from kvd.replica.storage.worker import Worker
@@ -41,10 +47,6 @@ _SHARING_ADVICE: Final = (
     "all members need the same backup-url, and a file:// directory must be shared"
 )
 _log: Final = Logger()
-
-
-class NotOwner(ArchiveError):
-    """The cluster must not write to the archive until the operator hands it over."""
 
 
 def _not_owner(reason: str, *, is_behind: bool = False) -> NotOwner:

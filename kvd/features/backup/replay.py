@@ -11,9 +11,16 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
-from kvd.errors import ArchiveError, KvdError, PeerError, RequestError, StorageError
+from kvd.errors import (
+    ArchiveCorrupt,
+    ArchiveError,
+    KvdError,
+    PeerError,
+    RequestError,
+    StorageError,
+)
 from kvd.features.backup.planner import LATEST, RecoveryTarget, Route, plan_restore
-from kvd.features.backup.stores import ArchiveCorrupt, ObjectStore
+from kvd.features.backup.stores import ObjectStore
 from kvd.features.backup.timelines import (
     CLOCK_TOLERANCE_NS,
     Position,

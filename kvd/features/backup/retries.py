@@ -9,11 +9,8 @@ from typing import Final, TypeVar
 
 import attrs
 
-from kvd.features.backup.stores import (
-    ArchiveCorrupt,
-    ArchiveUnreachable,
-    ObjectStore,
-)
+from kvd.errors import ArchiveCorrupt, ArchiveUnreachable
+from kvd.features.backup.stores import ObjectStore
 
 T = TypeVar("T")
 

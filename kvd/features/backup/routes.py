@@ -16,7 +16,7 @@ from weakref import WeakSet
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.errors import ArchiveError, Unavailable
+from kvd.errors import ArchiveError, SpoolAborted, Unavailable
 from kvd.features.backup.source import BackupSource
 from kvd.frontend.client_port import ClientPort
 from kvd.net.http.common_responses import plain_error
@@ -28,7 +28,7 @@ from kvd.net.http.exchange import (
     StreamedResponse,
 )
 from kvd.net.http.long_responses import BodyWriter
-from kvd.replica.spool import Spool, SpoolAborted
+from kvd.replica.spool import Spool
 from kvd.store.state_machine import ChecksumSteps
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from kvd.base.atomic_file import atomic_writer
 from kvd.base.disk import RealDisk
-from kvd.errors import ArchiveError
+from kvd.errors import ArchiveCorrupt, ArchiveError, ArchiveUnreachable
 
 if TYPE_CHECKING:
     from obstore.store import S3Config, S3Store
@@ -44,14 +44,6 @@ _MISCONFIGURATIONS: Final = {
 _STALL_SECONDS: Final = 5
 _UPLOAD_BYTES_PER_SECOND_MIN: Final = 64 << 10
 _LARGE_UPLOAD_BYTES: Final = 1 << 20
-
-
-class ArchiveUnreachable(ArchiveError):
-    """A request failed, and may succeed later. This says nothing about the data."""
-
-
-class ArchiveCorrupt(ArchiveError):
-    """The store responded, and an object that should exist is missing or corrupt."""
 
 
 class ObjectStore(Protocol):

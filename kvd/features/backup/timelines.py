@@ -27,9 +27,9 @@ from typing import Final, NamedTuple, TypeVar, cast
 
 import attrs
 
-from kvd.errors import ArchiveError
+from kvd.errors import ArchiveCorrupt, ArchiveError
 from kvd.features.backup import claims
-from kvd.features.backup.stores import ArchiveCorrupt, ObjectStore
+from kvd.features.backup.stores import ObjectStore
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import ENTRIES_MAX, AppendEntries, Entry
 

@@ -23,7 +23,7 @@ from typing import Any, Final
 from twisted.protocols import amp
 from zlib_ng.zlib_ng import crc32
 
-from kvd.errors import PeerError
+from kvd.errors import PeerError, RpcDeclined
 from kvd.raft.messages import Heartbeat, HeartbeatResponse, RequestVote, VoteResponse
 
 _NUMBER = struct.Struct(">Q")
@@ -76,10 +76,6 @@ DECLINED: Final = b"declined"
 AmpValues = dict[str, Any]
 
 
-class RpcDeclined(PeerError):
-    """The peer responded to an RPC with an error. The connection remains usable."""
-
-
 class ConnectionPurpose(Enum):
     """
     What a peer connection carries. It is chosen in the handshake and never changes.
@@ -88,17 +84,6 @@ class ConnectionPurpose(Enum):
     MESSAGES = b"messages"
     SNAPSHOT = b"snapshot"
     BOOTSTRAP = b"founding"
-
-
-class RejectionCode(Enum):
-    """The codes with which a member rejects a Hello handshake."""
-
-    VERSION = b"version"
-    OTHER_CLUSTER = b"other-cluster"
-    OTHER_MEMBER = b"other-member"
-    UNKNOWN_MEMBER = b"stranger"
-    REMOVED = b"removed"
-    BOOTSTRAPPED = b"bootstrapped"
 
 
 class UInt64(amp.Argument):

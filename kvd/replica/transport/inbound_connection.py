@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.protocols import amp
 
 from kvd.base.timers import OneShotTimer
-from kvd.errors import PeerError
+from kvd.errors import PeerError, RejectionCode, RpcDeclined
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.transport.commands import (
     CHUNKS_IN_FLIGHT_MAX,
@@ -29,8 +29,6 @@ from kvd.replica.transport.commands import (
     MemberListRequest,
     MessageBatch,
     Ping,
-    RejectionCode,
-    RpcDeclined,
     SnapshotChecksum,
     SnapshotChunk,
     SnapshotData,

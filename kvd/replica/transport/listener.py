@@ -11,12 +11,11 @@ from twisted.internet.interfaces import IAddress, IReactorTime
 from twisted.internet.protocol import Factory
 
 from kvd.base.class_logger import ClassLogger
-from kvd.errors import PeerError
+from kvd.errors import PeerError, RejectionCode
 from kvd.raft.messages import NO_MEMBER, InstallSnapshot, Message
 from kvd.replica.transport.commands import (
     DIRECTORY_CHANGED_REASON,
     ConnectionPurpose,
-    RejectionCode,
     SnapshotChecksum,
 )
 from kvd.replica.transport.http_queries import respond_to_get

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from kvd.bootstrap.discovery.failures import DiscoveryFailed, Unreachable
 from kvd.bootstrap.discovery.registry import RegistryV3
 from kvd.config import Config
-from kvd.net.tls.port import HandshakeError
+from kvd.errors import HandshakeError
 from tests.bootstrap.discovery.service import DiscoveryResponse
 
 CONFIG = Config(

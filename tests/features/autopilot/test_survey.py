@@ -9,10 +9,9 @@ from twisted.internet.task import Clock
 from kvd.bootstrap.discovery.failures import DiscoveryFailed, Unreachable
 from kvd.bootstrap.discovery.srv import SrvTarget, peer_urls_in_dns
 from kvd.config import Config
-from kvd.errors import ConfigError
+from kvd.errors import ConfigError, RpcDeclined
 from kvd.features.autopilot import survey
 from kvd.features.autopilot.survey import PeerSurveyor, StatusReport, derive_shared_key
-from kvd.replica.transport.commands import RpcDeclined
 from kvd.server.options.load import load
 from kvd.store.membership.members import MemberRecord
 from kvd.testing.disk import SimulatedDisk

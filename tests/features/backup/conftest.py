@@ -7,10 +7,10 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import deferLater
 
 from kvd.config import Config
+from kvd.errors import ArchiveCorrupt, ArchiveUnreachable
 from kvd.features.backup import timelines
 from kvd.features.backup.planner import LATEST
 from kvd.features.backup.replay import restore
-from kvd.features.backup.stores import ArchiveCorrupt, ArchiveUnreachable
 from kvd.server import components
 from kvd.store.state_machine import run_to_completion
 from kvd.testing import InMemoryCluster

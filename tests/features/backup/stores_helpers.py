@@ -2,9 +2,7 @@
 
 import pytest
 
-from kvd.features.backup.stores import (
-    ArchiveCorrupt,
-)
+from kvd.errors import ArchiveCorrupt
 
 
 def check_store_contract(store):

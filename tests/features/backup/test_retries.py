@@ -2,10 +2,9 @@
 
 import pytest
 
-from kvd.errors import ArchiveError, UpgradeRequired
+from kvd.errors import ArchiveCorrupt, ArchiveError, ArchiveUnreachable, UpgradeRequired
 from kvd.features.backup import replay, schedule
 from kvd.features.backup.retries import OUTAGE_SECONDS_MAX, RetryingStore
-from kvd.features.backup.stores import ArchiveCorrupt, ArchiveUnreachable
 from kvd.features.backup.timelines import timeline_names
 from tests.features.backup.conftest import checksum
 

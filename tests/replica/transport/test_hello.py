@@ -4,9 +4,10 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.protocols import amp
 
+from kvd.errors import RejectionCode
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import Heartbeat, InstallSnapshot, RequestVote
-from kvd.replica.transport.commands import ConnectionPurpose, Hello, RejectionCode
+from kvd.replica.transport.commands import ConnectionPurpose, Hello
 from kvd.replica.transport.inbound_connection import InboundConnection
 from kvd.replica.transport.listener import REJECTION_LOG_SECONDS, PeerListener
 from kvd.replica.transport.message_stream import encode_batch_box, frame_message

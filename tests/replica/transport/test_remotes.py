@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvd.errors import RejectionCode
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import (
     AppendResponse,
@@ -10,12 +11,7 @@ from kvd.raft.messages import (
     InstallSnapshot,
     RequestVote,
 )
-from kvd.replica.transport.commands import (
-    ConnectionPurpose,
-    Ping,
-    RejectionCode,
-    SnapshotChunk,
-)
+from kvd.replica.transport.commands import ConnectionPurpose, Ping, SnapshotChunk
 from kvd.replica.transport.listener import UNLISTED_PEERS_MAX, PeerListener
 from kvd.replica.transport.message_connection import UNREAD_MAX
 from kvd.replica.transport.message_stream import encode_batch_box, frame_message

@@ -6,9 +6,9 @@ import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.protocols import amp
 
-from kvd.errors import PeerError
+from kvd.errors import PeerError, RpcDeclined
 from kvd.replica.transport.box_connection import BOX_KEYS_MAX, REQUESTS_PER_READ_MAX
-from kvd.replica.transport.commands import BytesReceived, GenericRpc, Ping, RpcDeclined
+from kvd.replica.transport.commands import BytesReceived, GenericRpc, Ping
 from tests.replica.transport.garbage_helpers import box
 from tests.replica.transport.network import TransportCluster
 from tests.replica.transport.raw_peer import RawPeerClient

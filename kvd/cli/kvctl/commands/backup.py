@@ -25,7 +25,7 @@ from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.connection.transport import ClientRequest, EndpointResponse
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.progress import progress_bar
-from kvd.errors import ArchiveError, StorageError, UpgradeRequired
+from kvd.errors import ArchiveError, ArchiveUnreachable, StorageError, UpgradeRequired
 from kvd.features.backup.encryption import load_key
 from kvd.features.backup.planner import LATEST, Catalog, RecoveryTarget
 from kvd.features.backup.replay import Progress, Restored, restore
@@ -36,7 +36,7 @@ from kvd.features.backup.restore import (
     load_backup,
 )
 from kvd.features.backup.retries import RetryingStore
-from kvd.features.backup.stores import ArchiveUnreachable, ObjectStore
+from kvd.features.backup.stores import ObjectStore
 from kvd.features.backup.timelines import (
     OBJECT_BYTES,
     BackupTimeline,

@@ -10,10 +10,11 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.base.timers import OneShotTimer
+from kvd.errors import SpoolAborted
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.incremental_stream import IncrementalResponseStream, ResponseSteps
 from kvd.frontend.v3.long_responses import AutoReleasedMemory, MemoryHoldingIterator
-from kvd.replica.spool import Spool, SpoolAborted
+from kvd.replica.spool import Spool
 from kvd.store.bbolt.bolt_file import PAGE_BYTES, BoltFile
 from kvd.store.mvcc.rpc_errors import Rejection, Status
 from kvd.store.protobuf.messages import SnapshotRequest, SnapshotResponse
