@@ -234,3 +234,11 @@ def test_twistd_plugin_is_found_in_an_unpacked_wheel(wheel, tmp_path):
         cwd=tmp_path,
     )
     assert done.stdout.splitlines() == [str(tmp_path / "kvd" / "__init__.py"), "True"]
+
+
+@pytest.mark.slow
+def test_reading_the_metadata_deletes_no_build_output(source):
+    output = source / "build" / "lib.other"
+    output.mkdir()
+    run_command(sys.executable, "setup.py", "--version", cwd=source)
+    assert output.exists()
