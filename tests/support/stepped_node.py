@@ -227,6 +227,7 @@ class SteppedNode:
     def reject_requests(self, reason: UnavailableReason | None) -> None:
         """Reject writes and quorum reads as a stalled member does, or stop doing so."""
         self.node._disk_health.stall = reason
+        self.node._stall_changed()
 
     def limit_request_size(self, size: int) -> None:
         """Replace the node's limit, which is otherwise just above the front end's."""

@@ -29,7 +29,7 @@ from kvd.net.tls.settings import TlsSettings
 from kvd.net.tls.transports import RECORDS_MAX, RecordBoundary, write_now
 from tests.net.tls.helpers import Certificates, TlsSession
 
-pytestmark = pytest.mark.source_only("patches compiled code")
+PATCHES = pytest.mark.source_only("patches compiled code")
 
 
 @pytest.fixture(scope="module")
@@ -63,10 +63,15 @@ class TlsConversation:
         self.meeting.output.clear()
         (self.server, self.below), (client, _) = self.meeting.wire.ends
         self.client = client.getHandle()
+        self.functions = functions(SSL)
+        if self.functions is None:
+            self.server._path._layer = record_layer(self.server.getHandle(), None)
+
+    def instrument(self):
+        """Make the server use ``functions``, and count its OpenSSL ``reads``."""
         self.reads = 0
         handle = self.server.getHandle()
         handle.recv = self._counted(handle.recv)
-        self.functions = functions(SSL)
         if self.functions is not None:
             read = self.functions.read_content
             self.functions.read_content = self._counted(read)
@@ -110,7 +115,10 @@ def no_functions(_module):
     """Return None, as for a pyOpenSSL release whose private names have changed."""
 
 
-@pytest.fixture(params=[openssl_functions, no_functions], ids=["direct", "public"])
+@pytest.fixture(
+    params=[openssl_functions, pytest.param(no_functions, marks=PATCHES)],
+    ids=["direct", "public"],
+)
 def functions(request):
     return request.param
 
@@ -120,7 +128,9 @@ def conversation(request, certificates, functions):
     return TlsConversation(certificates, version=request.param, functions=functions)
 
 
+@PATCHES
 def test_request_in_a_single_tls_record_needs_one_openssl_read(conversation):
+    conversation.instrument()
     for number in range(3):
         request = b"GET /%d" % number
         conversation.server.dataReceived(conversation.record(request))
@@ -130,9 +140,11 @@ def test_request_in_a_single_tls_record_needs_one_openssl_read(conversation):
 
 
 @pytest.mark.parametrize("size", [1, 4, 5, 6, 50, 1000])
+@PATCHES
 def test_decrypted_data_does_not_depend_on_how_the_input_is_split_into_reads(
     conversation, size
 ):
+    conversation.instrument()
     sent = [b"one", b"two" * 20, b"three", b"four"]
     stream = b"".join(map(conversation.record, sent))
     for begin in range(0, len(stream), size):
@@ -153,7 +165,9 @@ def test_tls_record_split_across_reads_does_not_delay_the_next_record(
     assert conversation.received == [b"first", b"second"]
 
 
+@PATCHES
 def test_maximum_size_record_is_read_at_once(conversation):
+    conversation.instrument()
     content = bytes(1 << 14)
     conversation.server.dataReceived(conversation.record(content))
     assert conversation.received == [content]
@@ -259,7 +273,9 @@ def test_immediate_write_follows_earlier_writes_in_the_same_iteration(
     assert received == b"earlier " + data
 
 
+@PATCHES
 def test_response_is_complete_with_a_reduced_record_size(conversation):
+    conversation.instrument()
     conversation.send_at_most(512)
     request = b"GET /" + b"x" * 2000
     conversation.server.dataReceived(conversation.record(request))
@@ -395,8 +411,10 @@ def test_record_layer_falls_back_if_pyopenssl_internals_are_unavailable():
     assert type(record_layer(SimpleNamespace())) is RecordLayer
 
 
+@PATCHES
 def test_openssl_buffer_failure_raises_memory_error_and_sends_nothing(certificates):
     conversation = TlsConversation(certificates)
+    conversation.instrument()
     conversation.functions.read_output = lambda *_: -1
     with pytest.raises(MemoryError):
         conversation.server.dataReceived(conversation.record(b"GET /"))
@@ -408,7 +426,6 @@ def test_openssl_buffer_failure_raises_memory_error_and_sends_nothing(certificat
 
 def test_closed_transport_is_freed_without_garbage_collection(conversation):
     conversation.server.dataReceived(conversation.record(b"GET /"))
-    del conversation.server.getHandle().recv  # the test's wrapper forms a cycle
     transport = weakref.ref(conversation.server)
     conversation.meeting.end()
     conversation.meeting.wire.ends.clear()
