@@ -102,3 +102,7 @@ def test_path_that_the_host_has_rewritten_is_not_served_as_it_was_sent(put):
 
     assert put(Confining, "/kvd/v2/keys/open/a") == 201
     assert put(Confining, "/kvd/v2/keys/private/a") == 400
+
+
+def test_slashes_in_the_query_do_not_move_the_mount_point(put):
+    assert put(SegmentGuard, "/kvd/v2/keys/open/a?note=/b/c&") == 201

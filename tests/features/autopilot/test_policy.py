@@ -11,11 +11,11 @@ def member(number, size=3, **fields):
     return MemberRecord(number, f"m{number}", urls, (), cluster_size=size, **fields)
 
 
-def policy(*members, silent=None, dead_seconds=100):
+def policy(*members, silent=None, dead_seconds=100, election_seconds=1):
     return MembershipPolicy(
         members=members,
         silent_seconds=silent or {},
-        election_seconds=1,
+        election_seconds=election_seconds,
         dead_seconds=dead_seconds,
     )
 
@@ -86,3 +86,33 @@ def test_spare_learner_is_promoted_only_once_a_voter_has_long_been_unresponsive(
     standby = member(4, learner=True)
     assert not policy(*THREE, standby, silent={3: 9}).should_promote(standby)
     assert policy(*THREE, standby, silent={3: 10}).should_promote(standby)
+
+
+def test_wait_before_replacing_a_member_grows_with_the_election_timeout():
+    applicant = MemberRecord(9, "m3", ("http://m3:2380",), ())
+    assert not changes(policy(*THREE, silent={3: 9}, election_seconds=5), applicant)
+    assert changes(policy(*THREE, silent={3: 10}, election_seconds=5), applicant)
+
+
+@pytest.mark.parametrize(("name", "expected"), [("m3", []), ("m4", [("REMOVE", 4)])])
+def test_read_replica_replaces_a_learner_but_never_a_voter(name, expected):
+    urls = ("http://new:2380",)
+    replica = MemberRecord(9, name, urls, (), learner=True, is_read_replica=True)
+    members = [*THREE, member(4, learner=True)]
+    assert changes(policy(*members, silent={3: 5, 4: 5}), replica) == expected
+
+
+def test_one_of_five_voters_is_demoted_if_it_leaves_but_not_if_it_is_unreachable():
+    four = [member(number, 5) for number in (1, 2, 3, 4)]
+    assert not changes(policy(*four, member(5, 5), silent={5: 1000}))
+    leaving = member(5, 5, is_stopping=True)
+    assert changes(policy(*four, leaving)) == [("ADD_LEARNER", 5)]
+
+
+def test_second_voter_is_promoted_only_if_a_third_can_follow():
+    second, third = member(2, learner=True), member(3, learner=True)
+    permanent = member(3, learner=True, stays_learner=True)
+    assert policy(member(1), second, third).should_promote(second)
+    assert not policy(member(1), second).should_promote(second)
+    assert not policy(member(1), second, permanent).should_promote(second)
+    assert not policy(member(1), second, third, silent={3: 0}).should_promote(second)

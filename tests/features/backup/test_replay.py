@@ -307,3 +307,14 @@ def test_unusable_expired_timeline_does_not_count_as_the_second_good_one(store):
     stored(store, 30, 40, has_base=False)
     stored(store, 50, 200)
     assert list(delete_expired(store, CLAIM.id, 100, {})) == []
+
+
+def test_claim_of_the_oldest_timeline_is_kept(store):
+    stored(store, 10, 150)
+    expired = stored(store, 30, 40)
+    stored(store, 50, 200)
+    stored(store, 200, 300)
+    later = ArchiveClaim("0001.00000002.b", CLAIM.id, 1, 20)
+    store.put(DIRECTORY, later.name, b"")
+    assert list(delete_expired(store, later.id, 100, {})) == [expired]
+    assert sorted(store.list_objects(DIRECTORY)) == [CLAIM.name, later.name]

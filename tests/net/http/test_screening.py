@@ -59,3 +59,81 @@ def test_sec_fetch_site_header_takes_precedence_over_comparing_origin_and_host(
 
 def test_http_page_is_cross_origin_to_same_host_over_https():
     assert is_foreign("http://kvd", "kvd", "cross-site")
+
+
+BROWSER = {b"user-agent": b"Mozilla/5.0"}
+WEBSOCKET = {b"upgrade": b"websocket"}
+FOREIGN = {b"origin": b"http://evil.example"}
+
+
+def screen(fields, host=b"kvd", *, client=None, exposure=Exposure.READ, **options):
+    client = client or ClientIdentity()
+    return Screen(Config(**options)).check(client, host, fields, exposure)
+
+
+@pytest.mark.parametrize(
+    ("host", "is_listed"),
+    [
+        (b"kvd", True),
+        (b"kvd:2379", True),
+        (b"[::1]:2379", True),
+        (b"kvd:1:2", False),
+        (b"[::1].evil.example", False),
+        (b"kvd.evil.example:2379", False),
+    ],
+)
+def test_host_whitelist_ignores_only_the_port(host, is_listed):
+    verdict = screen({}, host, host_whitelist=("kvd", "::1"))
+    assert verdict is (Screening.SERVE if is_listed else Screening.WRONG_HOST)
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_checked"),
+    [
+        ({}, False),
+        (BROWSER, True),
+        (FOREIGN, True),
+        ({b"kvd-forwarded": b"plain"}, True),
+        ({b"origin": b"https://other"}, False),
+        ({b"sec-fetch-site": b"same-origin"}, False),
+        (FOREIGN | WEBSOCKET, False),  # a library, not a page
+        (FOREIGN | WEBSOCKET | BROWSER, True),
+    ],
+)
+def test_host_whitelist_applies_over_tls_only_to_what_began_as_http(fields, is_checked):
+    client = ClientIdentity(channel="tls")
+    verdict = screen(fields, b"other", client=client, host_whitelist=("kvd",))
+    assert (verdict is Screening.WRONG_HOST) == is_checked
+
+
+def test_foreign_page_may_open_a_websocket_only_if_cors_allows_any_reader():
+    assert screen(FOREIGN | WEBSOCKET, cors=()) is Screening.CROSS_ORIGIN
+    assert screen(FOREIGN | WEBSOCKET, cors=("*",)) is Screening.SERVE
+
+
+def test_http_page_may_not_open_a_websocket_to_its_own_host_over_tls():
+    fields = {b"origin": b"http://kvd"} | WEBSOCKET | BROWSER
+    client = ClientIdentity(channel="tls")
+    assert screen(fields, cors=()) is Screening.SERVE
+    assert screen(fields, client=client, cors=()) is Screening.CROSS_ORIGIN
+
+
+@pytest.mark.parametrize(
+    ("names", "fields"), [(("ann",), {}), ((), {b"kvd-forwarded": b"certificate"})]
+)
+def test_foreign_page_cannot_borrow_a_client_certificate(names, fields):
+    verdict = screen(FOREIGN | fields, client=ClientIdentity(names=names), cors=("*",))
+    assert verdict is Screening.CROSS_ORIGIN
+
+
+@pytest.mark.parametrize(
+    ("fields", "verdict"),
+    [
+        ({b"sec-fetch-mode": b"navigate"}, Screening.SERVE_PRIVATELY),
+        ({b"sec-fetch-mode": b"no-cors"}, Screening.CROSS_ORIGIN),  # an image
+        ({b"sec-fetch-mode": b"navigate"} | FOREIGN, Screening.CROSS_ORIGIN),  # a form
+    ],
+)
+def test_only_a_link_from_another_site_may_carry_credentials(fields, verdict):
+    with_cookie = {b"sec-fetch-site": b"cross-site", b"cookie": b"session=1"}
+    assert screen(with_cookie | fields, exposure=Exposure.LINK) is verdict

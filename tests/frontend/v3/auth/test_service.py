@@ -587,6 +587,26 @@ def test_watch_on_a_lagging_member_succeeds_once_its_token_is_applied(cluster):
     assert stream.on_request(watch(cluster, b"/w/2")) is None
 
 
+def test_stream_that_waited_for_its_token_outlives_that_token(cluster):
+    cluster.caller = Caller(metadata={"token": b"abc.51"})
+    outlet, stream = open_watch(cluster)
+    stream.on_request(watch(cluster, b"/w/1"))
+    principal = V3Identity("ann", cluster.v3.accounts.revision)
+    cluster.v3.token_issued("abc.51", principal, cluster.wall_time_ns())
+    cluster.member.iterate()
+    cluster.clock.advance(3600)
+    assert cluster.tokens.verify("abc.51") is None
+    stream.on_request(watch(cluster, b"/w/2"))
+    cluster.member.iterate()
+    assert not any(response.canceled for response in outlet.responses)
+
+
+def test_token_identifies_a_user_for_admission_only_if_it_is_valid(cluster):
+    token = cluster.sign_in("ann").token.encode()
+    assert cluster.authorization.user_of_token(token) == "ann"
+    assert cluster.authorization.user_of_token(b"x" + token) == ""
+
+
 def test_denied_request_ends_a_keep_alive_stream(cluster):
     stopped, received = [], []
     inner = SimpleNamespace(received=received.append, stop=lambda: stopped.append(True))

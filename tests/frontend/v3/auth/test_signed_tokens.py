@@ -105,7 +105,6 @@ def test_member_with_only_a_public_key_cannot_issue_tokens(keys):
     assert outcome == [RequestRejected]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "claims",
     [
@@ -121,8 +120,8 @@ def test_member_with_only_a_public_key_cannot_issue_tokens(keys):
     ],
 )
 def test_token_with_missing_or_invalid_claims_is_rejected(keys, claims):
-    private = keys["RS"][0]
-    _, tokens = make_tokens("RS256", private)
+    private = keys["ES256"][0]
+    _, tokens = make_tokens("ES256", private)
     with open(private) as file:
         key = file.read()
     complete = {
@@ -132,8 +131,8 @@ def test_token_with_missing_or_invalid_claims_is_rejected(keys, claims):
         "aud": "x",
         "sub": 5,
     }
-    assert tokens.verify(jwt.encode(complete, key, "RS256")) == ANN
-    assert tokens.verify(jwt.encode(claims, key, "RS256")) is None
+    assert tokens.verify(jwt.encode(complete, key, "ES256")) == ANN
+    assert tokens.verify(jwt.encode(claims, key, "ES256")) is None
 
 
 def test_token_signed_with_another_algorithm_is_rejected(keys):
