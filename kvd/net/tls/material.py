@@ -206,7 +206,7 @@ class _MaterialReader:
         if len(data) > FILE_BYTES_MAX:
             self.add_problem(option, path, f"is larger than {FILE_BYTES_MAX} bytes")
             return None
-        if _is_truncated_pem(data):
+        if is_truncated_pem(data):
             self.add_problem(option, path, "is truncated: a PEM block has no END line")
             return None
         self.digest.update(hashlib.sha256(data).digest())
@@ -221,7 +221,7 @@ def _revocation_lists(data: bytes) -> list[x509.CertificateRevocationList]:
     return [x509.load_pem_x509_crl(_PEM_CRL + block) for block in blocks]
 
 
-def _is_truncated_pem(data: bytes) -> bool:
+def is_truncated_pem(data: bytes) -> bool:
     """
     Return whether a PEM block lacks its BEGIN or END line, as after a full disk.
 
