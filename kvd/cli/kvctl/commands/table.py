@@ -166,7 +166,7 @@ COMMANDS: Final = (
         option("--host", "A member's host name or IP address.", multiple=True),
         option("--client", "Common name of a client certificate.", multiple=True),
         option("--browser", "Like --client, but also as a .p12 file.", multiple=True),
-        option("--revoke", "Revoke this client's certificate.", multiple=True),
+        option("--revoke", "Revoke all certificates of this client.", multiple=True),
         option("--days", "Validity period of the certificates.", integer, "365"),
         flag("--renew", "Renew the member certificates and those named by --client."),
         epilog="The default directory is ./certificates. Member certificates always "
