@@ -60,6 +60,17 @@ class Cluster(InMemoryCluster):
             return str(error)
         return ""
 
+    def reconfigure(self, member, **options):
+        """Restart a member with changed options."""
+        self.hosts[member].options |= options
+        member.restart()
+
+    def update_peer_url(self, member, url, auth=None):
+        change = {"ID": member.member_id, "peerURLs": [url]}
+        client = self.v3_client(member, auth=auth)
+        self.result_of(client.call("cluster/member/update", change))
+        self.settle()
+
     def assert_has_every_write(self, member):
         found = self.result_of(self.v3_client(member).range(prefix(b"key ")))
         assert {kv.key: kv.value for kv in found.kvs} == dict.fromkeys(

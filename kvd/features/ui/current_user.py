@@ -33,11 +33,13 @@ class Viewer:
 
     :ivar v2: the v2 user, which is the guest if the credentials name none.
     :ivar v3: the v3 user's permissions, or None if the credentials name no such user.
+    :ivar is_root: whether the user administers the cluster, as ``RootUsers`` decides.
     """
 
     _member: MemberContext
     v2: V2Identity
     v3: UserPermissions | None
+    is_root: bool
 
     @property
     def user(self) -> str:
@@ -45,19 +47,12 @@ class Viewer:
         return self.v2.user or (self.v3.user if self.v3 else "")
 
     @property
-    def is_root(self) -> bool:
-        """Whether the user is root. If both APIs have authentication, v2 decides."""
-        member = self._member
-        if member.auth.enabled or not member.v3.accounts.enabled:
-            return member.auth.is_root(self.v2)
-        return self.v3 is not None and self.v3.is_root
-
-    @property
     def may_write(self) -> bool:
         """Whether the user may write at least one key in either API."""
         if self.is_root or (self.v3 and (self.v3.is_root or self.v3.write.size)):
             return True
-        return self._member.auth.enabled and bool(self.v2_patterns(write=True))
+        has_v2_auth = self._member.config.enable_v2 and self._member.auth.enabled
+        return has_v2_auth and bool(self.v2_patterns(write=True))
 
     def v2_patterns(self, *, write: bool = False) -> list[str]:
         """Return the v2 key patterns that the user's roles may read, or write."""
@@ -90,7 +85,7 @@ async def authenticate_viewer(port: ClientPort, request: Request) -> Viewer:
     """
     member, credential = port.member, request.credential
     v2_user, v3_name = V2Identity(), ""
-    if member.auth.enabled:
+    if port.roots.are_v2_users:
         v2_pending = port.authorization.authenticate(request)
         found = await v2_pending if isinstance(v2_pending, Deferred) else v2_pending
         v2_user = found or v2_user
@@ -105,7 +100,11 @@ async def authenticate_viewer(port: ClientPort, request: Request) -> Viewer:
     accounts = member.v3.accounts
     v3_user = accounts.users.get(v3_name)
     permissions = None if v3_user is None else accounts.effective_permissions(v3_user)
-    viewer = Viewer(member, v2_user, permissions)
+    if port.roots.are_v2_users:
+        is_root = member.auth.is_root(v2_user)
+    else:
+        is_root = not accounts.enabled or bool(permissions and permissions.is_root)
+    viewer = Viewer(member, v2_user, permissions, is_root)
     if isinstance(credential, bytes) and not viewer.user and port.is_auth_enabled:
         raise QueryError(401, "sign-in", "Incorrect user name or password.")
     return viewer

@@ -238,8 +238,9 @@ class MemberCollector(Collector):
             etcd_debugging_lease_renewed_total=self.lease_clock.renewed,
             etcd_debugging_server_lease_expired_total=self.lease_clock.expired,
         )
+        has_v2 = self.site.member.config.enable_v2 or self.site.roots.are_v2_users
         for api, is_on in self.site.authorization.auth_enabled_by_api().items():
-            if api == "v3" or self.site.member.config.enable_v2:
+            if api == "v3" or has_v2:
                 yield Sample("kvd_authentication", is_on, (api,))
 
     def _consistency_samples(self, raft: RaftStatus) -> Iterator[Sample]:

@@ -1,5 +1,5 @@
 """
-Authenticates root users while only one of the two APIs has authentication enabled.
+Decides which API's root users administer the cluster, and authenticates them.
 
 Each API has its own users and keys. Any client could make itself root in the
 unprotected API and change the membership, which both APIs share. Writes through that
@@ -13,11 +13,13 @@ from typing import Final
 
 from twisted.internet.defer import Deferred
 
+from kvd.config import Config
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.v2.authentication import Authentication
 from kvd.net.http.exchange import Credential
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.accounts import ROOT
+from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.commands import V2Identity
 
 
@@ -29,10 +31,18 @@ def password_hash_in_v3(v3: V3, name: str) -> str:
     return "" if user is None else user.password_hash
 
 
+def are_v2_users_in_effect(config: Config, v2: AuthStore, v3: V3) -> bool:
+    """
+    Return whether v2 users can log in. If so, they decide who is root.
+
+    Turning off the v2 API retires them, unless they are the cluster's only protection.
+    """
+    return v2.enabled and (config.enable_v2 or not v3.accounts.enabled)
+
+
 class RootUsers:
     """
-    The users with the root role: in v2 if its authentication is enabled, otherwise in
-    v3.
+    The users with the root role: in v2 while its users are in effect, otherwise in v3.
 
     :param authenticate: builds the password checker, given a function that looks up
         hashes.
@@ -43,15 +53,21 @@ class RootUsers:
         member: MemberContext,
         authenticate: Callable[[Callable[[str], str]], Authentication],
     ) -> None:
+        self._config: Final = member.config
         self._auth: Final = member.auth
         self._v3: Final = member.v3
         self._authentication: Final = authenticate(self.password_hash)
+
+    @property
+    def are_v2_users(self) -> bool:
+        """Whether the root users are those of the v2 API."""
+        return are_v2_users_in_effect(self._config, self._auth, self._v3)
 
     def password_hash(self, name: str) -> str:
         """Return a root user's password hash, or ``""`` for any other name."""
         if not self._is_root(name):
             return ""
-        if self._auth.enabled:
+        if self.are_v2_users:
             return self._auth.password_hash(name)
         return password_hash_in_v3(self._v3, name)
 
@@ -73,5 +89,5 @@ class RootUsers:
 
     def _is_root(self, name: str) -> bool:
         users = self._v3.accounts.users
-        user = self._auth.user(name) if self._auth.enabled else users.get(name)
+        user = self._auth.user(name) if self.are_v2_users else users.get(name)
         return user is not None and ROOT in (user.roles or ())
