@@ -194,10 +194,12 @@ def test_move_between_tls_clusters_with_auth_keeps_the_passwords_of_restored_use
         start_all([old])
         fill(old, 300)
         old.fetch("/v2/keys/color", "PUT", "value=red")
+        etcdctl(old, "user", "add", "eve:hers")
         for words in ("user add root:old", "user add ann:hers", "auth enable"):
             etcdctl(old, *words.split())
         file = str(tmp_path / "old.db")
         etcdctl(old, "--user=root:old", "snapshot", "save", file)
+        etcdctl(old, "--user=root:old", "user", "delete", "eve")
         etcdctl(old, "--user=root:old", "user", "add", "bob:his")
         etcdctl(old, "--user=root:old", "put", "/many/late", "1")
         restore = [sys.executable, "-m", "kvd.cli.restore", file]
@@ -215,7 +217,12 @@ def test_move_between_tls_clusters_with_auth_keeps_the_passwords_of_restored_use
                 assert process.wait(WAIT_TIMEOUT_SECONDS) == 0, log()
             assert "v3 /many/  301 keys" in log()
             assert "v2 (top-level keys)  1 keys" in log()
-            assert re.findall(r"user (\w+) needs", log()) == ["bob"] * (source is old)
+            added = "bob" if source is old else "eve"
+            assert re.findall(r"user (\w+) needs", log()) == [added]
+            for part in log().split("stop all clients"):
+                extra = re.findall(r"warning: v\d (?:user|role) (\w+)", part)
+                assert extra == ["eve"] * (source is old)
+            assert "cannot compare" not in log()
         etcdctl(new, "--user=ann:hers", "user", "get", "ann")
     finally:
         kill_all([old, new])

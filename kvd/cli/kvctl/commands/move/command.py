@@ -16,6 +16,7 @@ from kvd.cli.kvctl.apis.endpoints import (
 from kvd.cli.kvctl.commands.move.accounts import copy_v2_accounts, copy_v3_accounts
 from kvd.cli.kvctl.commands.move.backlog import Store
 from kvd.cli.kvctl.commands.move.clients import LIMITS, ClusterClients, make_clients
+from kvd.cli.kvctl.commands.move.extra_access import warn_of_extra_access
 from kvd.cli.kvctl.commands.move.migration import Migration
 from kvd.cli.kvctl.commands.move.migrator import StoreMigrator
 from kvd.cli.kvctl.commands.move.records import MARKER
@@ -61,7 +62,7 @@ def run(context: Context) -> int:
     try:
         with progress_bar(context, "move", None) as advance:
             shown = advance if context.streams.err.isatty() else None
-            migration = run_coroutine(
+            migration, account_apis = run_coroutine(
                 _run_migration(context, reactor, source, target, shown)
             )
     except ClientError as problem:
@@ -69,7 +70,10 @@ def run(context: Context) -> int:
     except KeyboardInterrupt:
         context.warn("kvctl: interrupted; run the same command again to resume")
         raise
-    return _print_report(context, migration, target)
+    status = _print_report(context, migration, target)
+    # This follows the report, because the stopped clients are waiting for that.
+    run_coroutine(warn_of_extra_access(source, target, account_apis))
+    return status
 
 
 def _connect_clusters(
@@ -122,7 +126,8 @@ async def _run_migration(
     source: ClusterClients,
     target: ClusterClients,
     advance: ProgressCallback | None,
-) -> Migration:
+) -> tuple[Migration, list[str]]:
+    """Return the finished migration, and the APIs whose accounts it has copied."""
     flags = ("endpoints",) if source is target else ("from", "to")
     for flag, clients in zip(flags, (source, target), strict=False):
         await check_reachable(flag, clients)
@@ -138,14 +143,16 @@ async def _run_migration(
         context.duration_flag("quiet"),
     )
     await move.prepare_target(delete_others=context.is_set("delete-others"))
-    for api, copy in (("2", copy_v2_accounts), ("3", copy_v3_accounts)):
-        if source is not target and api in stores:
-            await copy(source, target)
+    account_apis = [] if source is target else sorted(stores)
+    for api in account_apis:
+        copy = copy_v2_accounts if api == "2" else copy_v3_accounts
+        await copy(source, target)
+    await warn_of_extra_access(source, target, account_apis)
     if not context.is_set("when-equal"):
         context.warn("kvctl: press Enter to start the switchover")
         _call_on_enter_key(context, reactor, move.request_switchover)
     await move.run()
-    return move
+    return move, account_apis
 
 
 async def check_reachable(flag: str, clients: ClusterClients) -> None:

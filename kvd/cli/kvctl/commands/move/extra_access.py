@@ -1,0 +1,153 @@
+"""
+Warns of users and roles that have more access on the target than on the source.
+
+A migration only adds accounts, because the target may have its own. Access that was
+withdrawn on the source after a snapshot, or during the migration, therefore remains.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+import attrs
+
+from kvd.cli.kvctl.commands.move.clients import ClusterClients
+from kvd.client import ClientError
+from kvd.store.mvcc.intervals import Interval, interval
+from kvd.store.mvcc.permissions import KeyRanges
+
+_ROOT: Final = "root"
+_RETRY_SECONDS: Final = 10.0
+"""How long to wait for a cluster. The source may be shut down after the switchover."""
+
+
+class _Access(NamedTuple):
+    """What a role or a user may do."""
+
+    read: tuple[Interval, ...] = ()
+    write: tuple[Interval, ...] = ()
+    is_root: bool = False
+
+    def covers(self, other: _Access) -> bool:
+        """Return whether this permits everything that ``other`` does."""
+        return self.is_root or (
+            not other.is_root
+            and KeyRanges(self.read).contains_all_ranges(KeyRanges(other.read))
+            and KeyRanges(self.write).contains_all_ranges(KeyRanges(other.write))
+        )
+
+
+@attrs.frozen
+class _Accounts:
+    """
+    The roles and users of one API.
+
+    :ivar roles: the access of each role except ``root``, which is the same everywhere.
+    :ivar users: the role names of each user.
+    """
+
+    roles: dict[str, _Access] = attrs.Factory(dict)
+    users: dict[str, tuple[str, ...]] = attrs.Factory(dict)
+
+    def access_by_account(self) -> dict[str, _Access]:
+        """Return the access of each ``role NAME`` and each ``user NAME``."""
+        found = {f"role {name}": access for name, access in self.roles.items()}
+        for name, role_names in self.users.items():
+            roles = [self.roles[role] for role in role_names if role in self.roles]
+            found[f"user {name}"] = _Access(
+                read=tuple(keys for role in roles for keys in role.read),
+                write=tuple(keys for role in roles for keys in role.write),
+                is_root=_ROOT in role_names,
+            )
+        return found
+
+
+async def warn_of_extra_access(
+    source: ClusterClients, target: ClusterClients, apis: Iterable[str]
+) -> None:
+    """
+    Compare the accounts, and report a failure to do so instead of raising it.
+
+    :param apis: the API versions, ``"2"`` or ``"3"``.
+    """
+    source = attrs.evolve(source, retry_seconds=_RETRY_SECONDS)
+    target = attrs.evolve(target, retry_seconds=_RETRY_SECONDS)
+    for api in apis:
+        read = _read_v2_accounts if api == "2" else _read_v3_accounts
+        try:
+            for line in _describe_extra_access(await read(source), await read(target)):
+                target.report(f"warning: v{api} {line}")
+            if api == "2" and await _opens_v2_to_guests(source, target):
+                target.report(
+                    "warning: v2 authentication is disabled on the target, so the role "
+                    "guest does not restrict anonymous clients there"
+                )
+        except ClientError as problem:
+            target.report(
+                f"warning: cannot compare the v{api} users and roles, so review those "
+                f"of the target yourself: {problem}"
+            )
+
+
+def _describe_extra_access(source: _Accounts, target: _Accounts) -> Iterator[str]:
+    allowed = source.access_by_account()
+    for account, access in sorted(target.access_by_account().items()):
+        if account not in allowed:
+            yield f"{account} exists only on the target; delete it unless it is needed"
+        elif not allowed[account].covers(access):
+            yield (
+                f"{account} has access on the target that it lacks on the source; "
+                "revoke that access unless it is needed"
+            )
+
+
+async def _opens_v2_to_guests(source: ClusterClients, target: ClusterClients) -> bool:
+    was_protected = await source.send(source.v2.auth.enabled)
+    return was_protected and not await target.send(target.v2.auth.enabled)
+
+
+async def _read_v2_accounts(cluster: ClusterClients) -> _Accounts:
+    accounts = _Accounts()
+    for role in await cluster.send(cluster.v2.auth.roles):
+        if role.name != _ROOT:
+            accounts.roles[role.name] = _Access(
+                read=tuple(map(_paths_matching, role.read)),
+                write=tuple(map(_paths_matching, role.write)),
+            )
+    for user in await cluster.send(cluster.v2.auth.users):
+        accounts.users[user.name] = tuple(user.roles)
+    return accounts
+
+
+def _paths_matching(pattern: str) -> Interval:
+    """Convert a v2 pattern to a range. UTF-8 text never has the byte 0xff."""
+    start = pattern.removesuffix("*").encode("utf-8", "surrogatepass")
+    return interval(start, start + b"\xff" if pattern.endswith("*") else b"")
+
+
+async def _read_v3_accounts(cluster: ClusterClients) -> _Accounts:
+    accounts = _Accounts()
+    for name in (await cluster.call("auth/role/list")).get("roles", ()):
+        if name != _ROOT:
+            accounts.roles[name] = await _read_v3_role(cluster, name)
+    for name in (await cluster.call("auth/user/list")).get("users", ()):
+        user = await cluster.call("auth/user/get", name=name)
+        accounts.users[name] = tuple(user.get("roles", ()))
+    return accounts
+
+
+async def _read_v3_role(cluster: ClusterClients, name: str) -> _Access:
+    read, write = [], []
+    for permission in (await cluster.call("auth/role/get", role=name)).get("perm", ()):
+        keys = interval(
+            b64decode(permission.get("key", "")),
+            b64decode(permission.get("range_end", "")),
+        )
+        kind = permission.get("permType", "READ")
+        if kind != "WRITE":
+            read.append(keys)
+        if kind != "READ":
+            write.append(keys)
+    return _Access(tuple(read), tuple(write))
