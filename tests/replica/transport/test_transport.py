@@ -452,7 +452,7 @@ def test_short_lived_connections_do_not_cause_a_reconnect_storm():
     assert len(cluster.streams(one, two)) < 40
 
 
-def test_changing_a_peers_url_reconnects_only_if_the_current_url_was_removed():
+def test_new_peer_url_is_dialed_once_the_connection_is_lost():
     cluster = TransportCluster().start()
     one, two = cluster.members
     elsewhere = "http://elsewhere:2380"
@@ -464,7 +464,8 @@ def test_changing_a_peers_url_reconnects_only_if_the_current_url_was_removed():
     assert len(cluster.streams(one, two)) == 1  # The current URL is still listed.
     one.transport.set_peers({2: (elsewhere,)})
     cluster.run(1)
-    assert one.transport.connected_peers() == frozenset()
+    assert one.transport.connected_peers() == {2}
+    cluster.streams(one, two)[0][0].protocol.drop("the peer restarts")
     cluster.network.listening[elsewhere] = two.transport.factory
     cluster.run(3)
     assert one.transport.connected_peers() == {2}
