@@ -323,12 +323,13 @@ class CipherSuites(ValueType):
     def parse(self, text: str) -> tuple[str, ...]:
         names = split_list(text)
         for name in names:
-            if name in INSECURE_SUITES:
-                raise UnusableValueError(
-                    f"cipher suite {name} is insecure and not supported"
-                )
-            if name not in SUITES and name not in SUITES_1_3:
+            if name not in {*SUITES, *SUITES_1_3, *INSECURE_SUITES}:
                 raise UnusableValueError(f'unexpected TLS cipher suite "{name}"')
+        if names and INSECURE_SUITES.issuperset(names):
+            raise UnusableValueError(
+                "every listed cipher suite is insecure and not supported; add one such "
+                "as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, or remove the option"
+            )
         return names
 
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 import attrs
 
 from kvd.config import Config
+from kvd.config.ciphers import INSECURE_SUITES
 
 # The subdirectory of the data directory for self-signed certificates, as in etcd.
 _FIXTURES: Final = "fixtures"
@@ -104,6 +105,8 @@ def _settings_for_port(port: str, prefix: str, config: Config) -> TlsSettings:
         client_cert_auth=option_value(f"{prefix}client-cert-auth") or bool(old_ca_file),
         allowed_cn=option_value(f"{port}-cert-allowed-cn"),
         allowed_hostname=option_value(f"{port}-cert-allowed-hostname"),
-        cipher_suites=config.cipher_suites,
+        cipher_suites=tuple(
+            name for name in config.cipher_suites if name not in INSECURE_SUITES
+        ),
         versions=(config.tls_min_version, config.tls_max_version),
     )

@@ -33,7 +33,11 @@ from kvd.server.options.checks import (
     proxy_problems,
 )
 from kvd.server.options.memory_limit import fit_memory_limit
-from kvd.server.options.schemes import scheme_warnings, secure_default_urls
+from kvd.server.options.schemes import (
+    cipher_suite_warnings,
+    scheme_warnings,
+    secure_default_urls,
+)
 from kvd.server.options.unsupported_options import (
     NO_SUCH_FEATURE,
     UNSUPPORTED_BY_NAME,
@@ -129,6 +133,7 @@ def load(
         cross_option_problems(config, given, unreliable, proxy=proxy)
     )
     collector.warnings.extend(scheme_warnings(config))
+    collector.warnings.extend(cipher_suite_warnings(config))
     if config.early_elections:
         collector.warnings.append(
             "option early-elections is deprecated; use election-timeout: 300 and "

@@ -11,6 +11,7 @@ import attrs
 
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.config import Config
+from kvd.config.ciphers import INSECURE_SUITES
 from kvd.config.setting import Setting, format_problem
 from kvd.net.tls.settings import TlsSettings, tls_settings
 
@@ -102,6 +103,12 @@ def scheme_warnings(config: Config) -> Iterator[str]:
                     f"{prefix}{auth_option} is enabled; this URL does not check client "
                     "certificates"
                 )
+
+
+def cipher_suite_warnings(config: Config) -> Iterator[str]:
+    """Yield a warning if ``cipher-suites`` lists suites that kvd never offers."""
+    if skipped := [name for name in config.cipher_suites if name in INSECURE_SUITES]:
+        yield f"cipher-suites: skipping these insecure suites: {', '.join(skipped)}"
 
 
 def unauthenticated_peer_urls(config: Config) -> tuple[str, ...]:

@@ -6,6 +6,7 @@ import pytest
 
 from kvd.config import Config
 from kvd.errors import ConfigError
+from kvd.net.tls.settings import tls_settings
 from kvd.server.options.load import load
 from kvd.server.options.schemes import unauthenticated_peer_urls
 
@@ -118,6 +119,18 @@ def test_weak_or_unknown_cipher_suites_are_rejected(suite, why):
     (line,) = config_errors(("cipher-suites", suite))
     assert line.startswith("cipher-suites: ")
     assert why in line
+
+
+@pytest.mark.parametrize(
+    "strong", ["TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", "TLS_AES_256_GCM_SHA384"]
+)
+def test_weak_cipher_suite_is_skipped_with_a_warning_if_another_remains(strong):
+    weak = "TLS_RSA_WITH_AES_256_GCM_SHA384"
+    loaded = load_flags(("cipher-suites", f"{weak},{strong}"))
+    assert {port.cipher_suites for port in tls_settings(loaded.config)} == {(strong,)}
+    (warning,) = loaded.warnings
+    assert warning.endswith(f"skipping these insecure suites: {weak}")
+    assert not load_flags(("cipher-suites", strong)).warnings
 
 
 @pytest.mark.parametrize(
