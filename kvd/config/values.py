@@ -413,6 +413,12 @@ class PackageLevels(ValueType):
         return tuple(levels.items())
 
 
+class DefaultUrls(tuple[str, ...]):
+    """The URLs that kvd has chosen for an option that the operator did not set."""
+
+    __slots__ = ()
+
+
 @attrs.frozen
 class Urls(ValueType):
     """

@@ -58,6 +58,7 @@ from kvd.server.member_services import (
     RecoveredMember,
 )
 from kvd.server.options.schemes import unauthenticated_peer_urls
+from kvd.server.peer_url_warning import warn_of_differing_peer_urls
 from kvd.server.root_password import enable_auth, keep_auth_enabled, read_root_password
 from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
 
@@ -383,6 +384,7 @@ class KvdService(PortService):
         self, components: Components, raft: RaftService, root_password: bytes
     ) -> None:
         await raft.when_loaded()
+        self._start_task(warn_of_differing_peer_urls(components))
         self._process.waiting("a quorum of members")
         await components.node.when_ready()
         if root_password:

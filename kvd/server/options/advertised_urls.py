@@ -9,6 +9,7 @@ from urllib.parse import SplitResult, urlsplit
 import attrs
 
 from kvd.config import Config
+from kvd.config.values import DefaultUrls
 
 _ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 -- only compared, never bound
 _DEFAULTS: Final = Config()
@@ -48,7 +49,8 @@ def replace_localhost_defaults(
         return config, [line]
     # Any, because the dictionary holds values for options of different types.
     urls: dict[str, Any] = {
-        name: (f"{url.scheme}://{host}:{url.port}",) for name, url in ports.items()
+        name: DefaultUrls([f"{url.scheme}://{host}:{url.port}"])
+        for name, url in ports.items()
     }
     shown = " and ".join(url for (url,) in urls.values())
     own = urls.get("initial_advertise_peer_urls")
