@@ -11,7 +11,13 @@ import sys
 import pytest
 from twisted.internet.error import ReactorNotRunning
 from twisted.internet.task import Clock
-from twisted.logger import Logger, LogLevel, LogPublisher, globalLogPublisher
+from twisted.logger import (
+    Logger,
+    LogLevel,
+    LogPublisher,
+    capturedLogs,
+    globalLogPublisher,
+)
 
 from kvd.base.process.descriptors import ConnectionLimits, ResourceLimits
 from kvd.base.process.exit_status import ExitStatus, exit_after_shutdown
@@ -194,8 +200,11 @@ def test_sighup_reopens_logs_and_runs_registered_callbacks():
     process = Standalone(FakeReactor(), logs=logs)
     process.starting()
     process.on_hangup(lambda: looked.append("certificates"))
-    os.kill(os.getpid(), signal.SIGHUP)
+    with capturedLogs() as events:
+        os.kill(os.getpid(), signal.SIGHUP)
     assert looked == ["log", "certificates"]
+    (event,) = events
+    assert "configuration needs a restart" in event["log_format"]
 
 
 @pytest.mark.usefixtures("restore_process")
