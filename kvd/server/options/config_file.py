@@ -101,6 +101,8 @@ def parse_config_file(data: bytes, path: str) -> tuple[dict[str, Setting], list[
     except yaml.MarkedYAMLError as error:
         location = _format_yaml_position(error.problem_mark or error.context_mark)
         reason = quote_for_log(error.problem or error.context or "syntax error")[1:-1]
+        if error.problem_mark and text.startswith("\t", error.problem_mark.index):
+            reason = "found a tab; replace it with spaces"
         raise ConfigError(f"{path}{location}: not valid YAML: {reason}") from None
     # PyYAML raises a plain ValueError for some input, such as an invalid code point.
     except ValueError as error:

@@ -142,6 +142,7 @@ def test_invalid_config_file_gives_a_single_error(data, line):
     ("data", "place"),
     [
         (b"name: 'a\n", "kvd.yml:2:1: not valid YAML: "),
+        (b"name: a\t# b", "kvd.yml:1:8: not valid YAML: found a tab; replace it"),
         (b"a: b: c", "kvd.yml:1:5: not valid YAML: "),
         (b"a: 1\n--- \nb: 2", "kvd.yml:2:1: not valid YAML: "),
         (b'a: "\\U00110000"', "kvd.yml: not valid YAML: "),
