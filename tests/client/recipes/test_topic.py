@@ -328,7 +328,7 @@ def test_subscription_detects_that_its_saved_position_was_changed(
         store.put(POSITION, "1")
     else:
         run(gatherResults([topic.forget("billing"), topic.forget("billing")]))
-    with pytest.raises(PositionLost, match="another subscriber"):
+    with pytest.raises(PositionLost, match=r"restored .* or another subscriber"):
         run(subscription.done(item))
 
 
