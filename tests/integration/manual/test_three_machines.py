@@ -6,18 +6,12 @@ Its client commands run on machine 1, and on a workstation that has an unrelated
 
 from __future__ import annotations
 
-import os
 import shutil
-import signal
-import subprocess
-from contextlib import ExitStack, suppress
 
 import pytest
 
-from tests.conformance.programs import LONG_TIMEOUTS
 from tests.integration.conftest import require
-from tests.support.docs_runner import DocsRunner
-from tests.support.lan import HOSTS, Lan, ip
+from tests.support.machines import LOOPBACK, lan_machines
 from tests.support.namespaces import namespaces_possible
 from tests.support.pages import Line, steps
 from tests.support.polling import until
@@ -25,57 +19,13 @@ from tests.support.polling import until
 pytestmark = [pytest.mark.netns, pytest.mark.usefixtures("curl_installed")]
 
 PAGE = "docs/tutorials/three-machines.rst"
-LOOPBACK = "http://127.0.0.1:2379"
-
-
-class Machine(DocsRunner):
-    """A terminal in a network namespace, where the documented ports are free."""
-
-    def __init__(self, directory, namespace):
-        self._namespace = namespace
-        super().__init__(directory / namespace)
-        self.terminal.type("unset ETCDCTL_ENDPOINTS")
-        self.terminal.type(
-            f'kvctl() {{ command kvctl {" ".join(LONG_TIMEOUTS)} "$@"; }}'
-        )
-
-    def shell(self):
-        return ["ip", "netns", "exec", self._namespace, "bash"]
-
-    def remap_ports(self, text):
-        return text
-
-    def fetch(self, path):
-        """Return the response of the store on this machine's loopback address."""
-        return self.terminal.type(f"curl -s -m 10 '{LOOPBACK}{path}' || true")
-
-    def wait_until_healthy(self):
-        until(
-            lambda: '"true"' in self.fetch("/health"),
-            (self.directory / "twistd.log").read_text,
-        )
-
-    def kill(self):
-        super().kill()
-        # A daemon has left the shell's process group, but not its namespace.
-        pids = subprocess.check_output(["ip", "netns", "pids", self._namespace])
-        for pid in pids.split():
-            with suppress(ProcessLookupError):
-                os.kill(int(pid), signal.SIGKILL)
 
 
 @pytest.fixture
 def machines(tmp_path):
     """The three machines of the tutorial, and a workstation."""
     require(namespaces_possible(), "root and network namespaces (iproute2)")
-    lan, made = Lan(), []
-    with ExitStack() as stack:
-        stack.callback(lan.down)
-        lan.up()
-        ip("-n", lan.switch, "link", "set", "lo", "up")
-        for namespace in (*map(lan.host, HOSTS), lan.switch):
-            made.append(Machine(tmp_path, namespace))
-            stack.callback(made[-1].kill)
+    with lan_machines(tmp_path) as made:
         yield made
 
 
