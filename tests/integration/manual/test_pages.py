@@ -67,6 +67,7 @@ ELSEWHERE = (
     ),  # test_runbook.py and tests/long/fresh
     ("docs/tutorials/three-machines.rst", ""),  # test_three_machines.py
     ("docs/operations/load-balancing.rst", ""),  # test_load_balancers.py
+    ("docs/operations/changing-a-cluster.rst", ""),  # tests/long/life
     ("docs/operations/installation.rst", ""),  # tests/long/fresh
 )
 PAGES = (
