@@ -9,6 +9,7 @@ without a vote, because no other voter remains.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 import attrs
 
@@ -32,6 +33,7 @@ from kvd.replica.apply.request import (
 )
 from kvd.replica.apply.sections import SectionReader
 from kvd.store.membership.codec import (
+    decode_record,
     encode_feature_level_request,
     encode_publish_request,
     encode_record,
@@ -208,4 +210,19 @@ def committed_removals(
             change = decode_config_change(data)
             if change.kind is ConfigChangeKind.REMOVE:
                 found.append((index, change.member_id))
+    return tuple(found)
+
+
+def committed_url_updates(
+    entries: Iterable[Entry], *, commit: int
+) -> tuple[tuple[int, MemberRecord], ...]:
+    """Return the log index and the new record of each committed ``member update``."""
+    found = []
+    for index, _, kind, data in entries:
+        if kind is EntryKind.CHANGE and index <= commit:
+            change = decode_config_change(data)
+            if change.kind is ConfigChangeKind.UPDATE:
+                _, change = split_request_id_from_change(change)
+                with suppress(RequestError):  # Applying it has no effect either.
+                    found.append((index, decode_record(change.context)))
     return tuple(found)

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
+from kvd.replica.apply.request import RequestId, add_request_id_to_change
 from kvd.server.options.load import load
+from kvd.store.membership.codec import encode_record
+from kvd.store.membership.members import MemberRecord
 from tests.server.cluster_helpers import Cluster
 
 OTHER_URL = "http://10.9.9.9:2380"
@@ -40,6 +45,51 @@ def test_cluster_serves_if_all_peer_urls_are_announced_before_the_restarts(clust
         cluster.advance(5)
         cluster.write(1)
         cluster.assert_has_every_write(member)
+
+
+def test_restarted_member_never_dials_a_replaced_peer_url(cluster):
+    moved, restarted, _ = cluster.members
+    old_url = cluster.hosts[moved].peer_url
+    new_url = old_url.replace(":2380", ":2390")
+    cluster.reconfigure(moved, listen_peer_urls=(old_url, new_url))
+    cluster.reconfigure(restarted, snapshot_count=10_000)
+    cluster.write(3)
+    cluster.update_peer_url(moved, new_url)
+    cluster.write(3)
+
+    restarted.stop()
+    assert dialed_at_start(cluster, restarted) & {old_url, new_url} == {new_url}
+
+
+def dialed_at_start(cluster, member):
+    """Start a member, and return the peer URLs that it dials."""
+    member.start()
+    service, dialed = cluster.hosts[member].service, set()
+    environment = service._environment()
+
+    def connect(url):
+        dialed.add(url)
+        return environment.connect(url)
+
+    service._environment = lambda: attrs.evolve(environment, connect=connect)
+    cluster.advance(10)
+    return dialed
+
+
+def test_rejected_update_in_the_log_does_not_hide_a_peer_after_a_restart(cluster):
+    moved, restarted, other = cluster.members
+    cluster.reconfigure(restarted, snapshot_count=10_000)
+    record = MemberRecord(moved.member_id, "", (cluster.hosts[other].peer_url,), ())
+    change = ConfigChange(
+        ConfigChangeKind.UPDATE, moved.member_id, encode_record(record)
+    )
+    raft = cluster.hosts[cluster.wait_for_leader()].parts.raft
+    change = add_request_id_to_change(change, RequestId(other.member_id, 1))
+    assert raft.propose_config_change(change) is None
+    cluster.write(3)
+
+    restarted.stop()
+    assert cluster.hosts[moved].peer_url in dialed_at_start(cluster, restarted)
 
 
 def test_member_warns_once_after_an_update_that_differs_from_its_option(

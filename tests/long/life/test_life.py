@@ -303,5 +303,6 @@ def test_cluster_keeps_its_data_and_withdrawn_access_through_all_changes(tmp_pat
         for member in site.members:
             log = (member.directory / "twistd.log").read_text()
             assert "Traceback" not in log
+            assert "wrong version number" not in log, "a peer has dialed without TLS"
             _, _, last_run = log.rpartition("using data directory")
             assert "kvctl member update" not in last_run

@@ -36,6 +36,9 @@ class MembershipTracker:
     :param departing: returns the members whose removal is committed but not applied
         here yet. They are not connected, because ``force-new-cluster`` may have left
         them with a diverging history.
+    :param moving: returns the updates of peer URLs that are committed but not applied
+        here yet. They take effect at once, because an earlier URL may lack TLS, and a
+        connection to it would stay open.
     :param removed: called once, when this member has been removed and its vote is no
         longer needed (``docs/design/raft.rst``, *When a removed member may leave*).
     """
@@ -46,6 +49,7 @@ class MembershipTracker:
         *,
         remotes: Sequence[MemberRecord],
         departing: Callable[[], frozenset[int]],
+        moving: Callable[[], Sequence[MemberRecord]],
         traffic: RaftTraffic,
         removed: Callable[[str], None],
     ) -> None:
@@ -55,6 +59,7 @@ class MembershipTracker:
         self._transport = context.transport
         self._remotes = remotes
         self._departing = departing
+        self._moving = moving
         self._traffic = traffic
         self._removed = removed
         self._peers: dict[int, tuple[str, ...]] = {}
@@ -82,7 +87,11 @@ class MembershipTracker:
         remotes = [
             remote for remote in self._remotes if remote.member_id not in removed
         ]
-        others = members if self._was_member else (*remotes, *members)
+        updates = [record for record in self._moving() if record.member_id in ids]
+        # A later record has newer URLs, and replaces an earlier one.
+        others = [*members, *updates]
+        if not self._was_member:
+            others += remotes
         excluded = {me, *self._departing()}
         before, self._peers = (
             self._peers,

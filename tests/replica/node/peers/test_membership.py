@@ -340,3 +340,15 @@ def test_slow_election_is_not_logged_as_a_lost_quorum():
     cluster.network.lost = lambda message: isinstance(message, RequestVote)
     cluster.leader.stop()
     assert no_quorum_warnings(cluster, 2 * LEADERLESS_TICKS) == []
+
+
+def test_joining_member_prefers_the_fetched_peer_urls_to_those_that_it_replays():
+    cluster = FakeCluster(1).start()
+    (replayed,) = cluster.leader.cluster.members()
+    newcomer = cluster.network.members[2] = FakeMember(cluster, 2)
+    newcomer.remotes = (attrs.evolve(replayed, peer_urls=("https://current:2380",)),)
+    newcomer.start()
+    addition = ConfigChange(ConfigChangeKind.ADD_VOTER, 1, encode_record(replayed))
+    assert newcomer.cluster.change(addition).peer_urls == replayed.peer_urls
+    newcomer.node._membership.sync_members()
+    assert newcomer.link.peers == {1: ("https://current:2380",)}
