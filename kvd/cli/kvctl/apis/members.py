@@ -133,18 +133,19 @@ class MembershipClient:
             ):
                 failure = error
         if is_auth_error(failure):
-            advice = self._describe_credentials(user)
+            advice = self._describe_credentials(user, failure)
             raise ErrorResponse(f"{failure}\n{advice}", HTTPStatus.FORBIDDEN)
         raise failure
 
-    def _describe_credentials(self, user: str) -> str:
+    def _describe_credentials(self, user: str, denial: ClusterError) -> str:
         """
         Return advice on which credentials the cluster needs.
 
         If v2 authentication is enabled, the advice names a v2 user rather than a v3
         user.
         """
-        api = "v3"
+        # A member without the v2 API reports that only in its denial.
+        api = "v2" if "v2 authentication is enabled" in str(denial) else "v3"
         with suppress(ClusterError):
             request = ClientRequest("GET", "/v2/auth/enable", anonymous=True)
             response = self.cluster.send(request, deadline=self._deadline)
