@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from functools import lru_cache
 from typing import Final
 
 from kvd.health.member import Member
@@ -18,8 +19,12 @@ def is_shared(url: str, members: Iterable[Member]) -> bool:
 
     Examples are the URL of a load balancer, and ``127.0.0.1`` on separate machines.
     """
-    address = _address(url)
-    return sum(address in map(_address, member.client_urls) for member in members) > 1
+    return sum(is_among(url, member.client_urls) for member in members) > 1
+
+
+def is_among(url: str, urls: Iterable[str]) -> bool:
+    """Return whether a URL is one of ``urls``, in any spelling."""
+    return _address(url) in map(_address, urls)
 
 
 def own_urls(member: Member, members: Collection[Member]) -> tuple[str, ...]:
@@ -41,6 +46,7 @@ def urls_to_check(
     return own_urls(member._replace(client_urls=usable), members) or usable
 
 
+@lru_cache(maxsize=1024)
 def _address(url: str) -> str:
     """Return a text that is the same for different spellings of a URL."""
     try:

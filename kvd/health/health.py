@@ -25,7 +25,7 @@ from kvd.health.formatting import (
 )
 from kvd.health.links import check_links
 from kvd.health.observations import Observation, catch_up_progress, quorum_size
-from kvd.health.quorum import NAME_ENDPOINTS, REPAIR_DISKS, check_quorum
+from kvd.health.quorum import REPAIR_DISKS, check_quorum
 
 ELECTION_SECONDS: Final = 5.0
 """A cluster without a leader for longer than this is reported as broken."""
@@ -82,14 +82,10 @@ def summarize_health(
     :param leaderless_seconds: the time since it lost the leader, or 0 if it has one.
     """
     voters = [seen for seen in observations if not seen.is_learner]
-    missing = sum(seen.is_missing for seen in voters)
+    missing = sum(not seen.is_reachable for seen in voters)
     failure_tolerance = len(voters) - missing - quorum_size(voters)
-    if skipped := [seen.member.name for seen in observations if seen.is_skipped]:
-        checked = [seen for seen in observations if not seen.is_skipped]
-        if all(seen.is_healthy for seen in checked):
-            title = f"Could not check {join_names(skipped)}."
-            advice = f"{capitalize_sentence(NAME_ENDPOINTS)}."
-            return HealthSummary(Level.WARNING, title, advice)
+    if any(seen.has_quorum for seen in observations):
+        failure_tolerance = max(0, failure_tolerance)
     if failure_tolerance < 0 and up_seconds < START_SECONDS:
         title = "This member has just started and is connecting to its peers."
         return HealthSummary(Level.WARNING, title, "", failure_tolerance)
@@ -111,7 +107,7 @@ def summarize_health(
         return _disk_full_summary(full, len(observations), failure_tolerance)
     if summary := _failed_check_summary(observations, failure_tolerance):
         return summary
-    if unreachable := [seen for seen in observations if seen.is_missing]:
+    if unreachable := [seen for seen in observations if not seen.is_reachable]:
         return _unreachable_members_summary(unreachable, failure_tolerance)
     if summary := _catching_up_summary(observations, failure_tolerance):
         return summary
@@ -154,7 +150,7 @@ def _failed_check_summary(
     first = min(
         problems, key=lambda found: (found.about != "leader", found.about == "links")
     )
-    is_outage = not any(seen.is_healthy or seen.is_skipped for seen in observations)
+    is_outage = not any(seen.is_healthy or seen.has_quorum for seen in observations)
     names = [seen.member.display_name for seen in observations]
     return HealthSummary(
         Level.PROBLEM if is_outage else Level.WARNING,

@@ -34,18 +34,23 @@ def host_of(url: str) -> str:
         return ""
 
 
-def check_host_names(members: Sequence[Member], resolve: Resolve) -> Iterator[Finding]:
+def check_host_names(
+    members: Sequence[Member], resolve: Resolve, *, is_direct: bool = True
+) -> Iterator[Finding]:
     """
     Resolve every advertised host from this machine, and check the addresses.
 
     :param members: all members of one cluster.
+    :param is_direct: false if this machine reaches the cluster through other addresses,
+        so that it need not know the members' names.
     """
     known: dict[str, Sequence[str]] = {}
     for host in advertised_hosts(members):
         try:
             known[host] = resolve(host)
         except OSError as error:
-            yield problem(
+            report = problem if is_direct else warning
+            yield report(
                 f"cannot resolve {host}: {error.strerror or error}",
                 "add it to DNS or /etc/hosts, or advertise a different name",
             )

@@ -54,8 +54,10 @@ class Observation:
 
     :ivar endpoint: the URL that was queried, or an empty string if none was reachable.
     :ivar problem: why the member was unreachable or its status incomplete.
-    :ivar is_skipped: true if the member cannot be addressed from here, but the cluster
-        has a quorum. The member may well be healthy.
+    :ivar is_indirect: true if the member cannot be addressed, but a peer is connected
+        to it. ``healthy`` is then that peer's.
+    :ivar has_quorum: true if any member passed ``/health``, which proves a quorum even
+        if few members are reachable.
     :ivar at_seconds: the local time of the observation.
     :ivar healthy: the member's health, ignoring NOSPACE, which does not affect quorum.
     :ivar store_is_full: true while the NOSPACE alarm blocks v3 puts.
@@ -68,7 +70,8 @@ class Observation:
     at_seconds: float = 0.0
     endpoint: str = ""
     problem: str = ""
-    is_skipped: bool = False
+    is_indirect: bool = False
+    has_quorum: bool = False
     healthy: bool | None = None
     store_is_full: bool = False
     state: str | None = None
@@ -84,12 +87,8 @@ class Observation:
 
     @property
     def is_reachable(self) -> bool:
-        return bool(self.endpoint)
-
-    @property
-    def is_missing(self) -> bool:
-        """Whether the member is unreachable, rather than only skipped."""
-        return not (self.is_reachable or self.is_skipped)
+        """Whether the member responded, or a peer reaches it."""
+        return bool(self.endpoint) or self.is_indirect
 
     @property
     def is_healthy(self) -> bool:

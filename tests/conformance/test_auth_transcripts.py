@@ -272,6 +272,9 @@ def test_kvctl_admin_commands_handle_invalid_server_responses_like_etcdctl(comma
             if command == "member list" and theirs == (0, "", ""):
                 assert (ours.status, ours.out) == (1, ""), how
                 continue
+            if theirs == (0, "cluster is healthy\n", ""):
+                assert ours.status == 4, how
+                continue
             assert shared_part(ours) == shared_part(theirs), how
 
 

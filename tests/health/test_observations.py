@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.apis.survey import DiscoveredCluster, parse_metrics
-from kvd.cli.kvctl.errors import InvalidResponse
+from kvd.cli.kvctl.apis.survey import parse_metrics
 from kvd.health.observations import unreachable_observation
 from tests.cli.kvctl.observations import json_response, make_member, make_survey
 
@@ -52,9 +51,8 @@ def observed(changes=None, without=()):
     }
     for target in without:
         del responses[URL, target]
-    who = make_member("m1", member_id="a1")
-    found = DiscoveredCluster([who], {who.member_id: URL}, {})
-    (seen,) = make_survey(responses).fetch_statuses(found)
+    who = make_member("m1", member_id="a1", client_urls=(URL,))
+    (seen,) = make_survey(responses, URL).survey({URL: [who]}).observations
     return seen
 
 
@@ -107,6 +105,7 @@ def test_member_that_refuses_all_connections_is_unreachable():
         (json_response(b'{"health":"false"}\n', 503), False),
         (json_response(b"", 503), False),
         (json_response([]), False),
+        (json_response(b"", 404), None),
     ],
 )
 def test_health_responses_of_all_etcd_versions_are_understood(response, healthy):
@@ -125,10 +124,8 @@ def test_nospace_alarm_is_reported_separately_from_health(otherwise):
 
 
 def test_status_fields_that_a_member_does_not_report_are_none():
-    seen = observed(
-        {"/debug/vars": json_response({}), "/health": json_response(b"", 404)}
-    )
-    assert (seen.healthy, seen.state, seen.leader, seen.term) == (None,) * 4
+    seen = observed({"/debug/vars": json_response({})})
+    assert (seen.state, seen.leader, seen.term) == (None,) * 3
     assert seen.lags == {}
 
 
@@ -145,18 +142,6 @@ def test_non_json_object_response_is_reported_as_an_error(body):
 
 def test_invalid_metrics_text_parses_as_empty():
     assert parse_metrics("<html>{") == {}
-
-
-def test_member_id_is_fetched_from_debug_vars():
-    assert make_survey(RESPONSES)._fetch_member_id(URL) == "a1"
-    for other in (
-        json_response({}),
-        json_response({"raft.status": {"id": 5}}),
-        json_response(b"", 500),
-    ):
-        responses = {(URL, "/debug/vars"): other}
-        with pytest.raises(InvalidResponse):
-            make_survey(responses)._fetch_member_id(URL)
 
 
 @pytest.mark.parametrize(

@@ -76,7 +76,10 @@ class LookupTransport:
         if not any(known == url for known, _ in self.responses):
             raise EndpointFailed(url, f"{url}{request.target}: connection refused")
         missing = json_response(b"404 page not found", 404)
-        return self.responses.get((url, request.target), missing)
+        response = self.responses.get((url, request.target), missing)
+        if isinstance(response, Exception):
+            raise response
+        return response
 
     def close_idle_connections(self, url):
         pass

@@ -149,7 +149,7 @@ RESPONSE = {
     "TTL": "9",
     "action": "get",
     "node": {"key": "/a", "value": "1", "modifiedIndex": 3},
-    "members": [],
+    "members": [{"id": "1"}],
 }
 LISTING = {
     "action": "get",
@@ -181,7 +181,7 @@ def trace(monkeypatch):
             f"request {len(sent) + 1}: {request.method} {request.target} "
             f"{request.body} to {endpoint.url} {transport._settings} {deadline=}"
         )
-        if len(sent) > 5 or request.streamed:
+        if len(sent) > 10 or request.streamed:
             interrupt()
         document = LISTING if request.target.startswith("/v2/keys/?") else RESPONSE
         return EndpointResponse(endpoint.url, 200, {}, json.dumps(document).encode())

@@ -322,8 +322,8 @@ def test_kvctl_checks_members_that_are_only_mounted(tmp_path):
         partial = kvctl("check", "one")
     finally:
         react(stop)
-    assert "1 of 3 voting members are healthy; 2 not checked" in partial
-    assert "Could not check" in partial
+    assert "3 of 3 voting members are healthy" in partial
+    assert partial.count("not checked directly") == 2
     assert "force-new-cluster" not in partial
 
 

@@ -50,7 +50,7 @@ def balanced(request, tmp_path):
         kill_all(members)
 
 
-def test_only_a_real_loss_of_quorum_is_reported_behind_one_balancer(balanced):
+def test_each_failure_changes_the_verdict_behind_one_balancer(balanced):
     url, members = balanced
 
     def kvctl(*words):
@@ -60,12 +60,17 @@ def test_only_a_real_loss_of_quorum_is_reported_behind_one_balancer(balanced):
         until(lambda: text in kvctl(command).out, lambda: kvctl(command))
 
     wait_for_output("cluster-health", "cluster is healthy")
-    assert kvctl("cluster-health").err.count("is unverified") == 3
+    assert kvctl("cluster-health").out.count("not checked directly") == 2
     assert kvctl("--api", "2", "set", "/a", "1").status == 0
     report = kvctl("check").out
-    assert "2 not checked" in report
+    assert "All 3 members are healthy" in report
     assert "Quorum lost" not in report
     assert "force-new-cluster" not in report
 
-    kill_all(members[1:])
+    members[2].kill()
+    wait_for_output("cluster-health", "cluster is degraded")
+    wait_for_output("check", "m3 is unreachable.")
+
+    members[1].kill()
+    wait_for_output("cluster-health", "cluster is unavailable")
     wait_for_output("check", "Quorum lost")

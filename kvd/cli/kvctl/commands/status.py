@@ -14,7 +14,9 @@ from kvd.cli.kvctl.apis.survey import (
 from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.errors import BAD_CONNECTION, NOT_HEALTHY, command_error
 from kvd.cli.kvctl.jobs import JobPool
+from kvd.health.client_urls import own_urls
 from kvd.health.findings import Finding, Level
+from kvd.health.member import Member
 from kvd.health.observations import NOTHING, Observation, format_bytes
 from kvd.health.quorum import check_quorum
 
@@ -23,12 +25,10 @@ def run(context: Context) -> int:
     """Query every member once, print the status, and return the exit status."""
     collector = MemberStatusCollector(context.connect(sync=False), JobPool())
     try:
-        found = collector.discover_members()
+        survey = collector.survey(collector.list_members())
     except MemberListUnavailable as error:
         raise command_error(error, BAD_CONNECTION) from None
-    return report(
-        context, collector.fetch_statuses(found), found.check_given_endpoints()
-    )
+    return report(context, survey.observations, survey.problems)
 
 
 def report(
@@ -43,7 +43,8 @@ def report(
     has_problem = any(found.level is Level.PROBLEM for found in findings)
     is_healthy = not has_problem and all(seen.healthy for seen in observations)
     ordered = sorted(observations, key=lambda seen: seen.member.display_name)
-    members = [_describe_member(seen) for seen in ordered]
+    listed = [seen.member for seen in observations]
+    members = [_describe_member(seen, listed) for seen in ordered]
     if context.output == "json":
         messages = [found.message for found in findings]
         document = {"healthy": is_healthy, "members": members, "messages": messages}
@@ -56,16 +57,19 @@ def report(
     return 0 if is_healthy else NOT_HEALTHY
 
 
-def _describe_member(seen: Observation) -> dict[str, str | int | None]:
+def _describe_member(
+    seen: Observation, listed: Sequence[Member]
+) -> dict[str, str | int | None]:
+    urls = own_urls(seen.member, listed) or seen.member.client_urls
     return {
         "member": seen.member.display_name,
         "id": seen.member.member_id,
         "state": member_state(seen),
-        "healthy": None if seen.is_skipped else bool(seen.healthy) and seen.is_healthy,
+        "healthy": None if seen.is_indirect else bool(seen.healthy) and seen.is_healthy,
         "keys": seen.int_metric("etcd_debugging_mvcc_keys_total"),
         "size": seen.int_metric("etcd_mvcc_db_total_size_in_bytes"),
         "version": seen.own_version or seen.version or None,
-        "endpoint": seen.endpoint or next(iter(seen.member.client_urls), None),
+        "endpoint": seen.endpoint or next(iter(urls), None),
     }
 
 

@@ -9,13 +9,13 @@ from typing import Final
 import attrs
 
 from kvd.base.gocompat.strings import printable
-from kvd.cli.kvctl.apis.survey import DiscoveredCluster
 from kvd.cli.kvctl.command import align_columns
 from kvd.cli.kvctl.connection.failover import Cluster
 from kvd.cli.kvctl.connection.transport import ClientRequest
 from kvd.cli.kvctl.errors import ClusterError
 from kvd.cli.kvctl.jobs import JobPool
-from kvd.health.observations import format_bytes
+from kvd.health.observations import Observation, format_bytes
+from kvd.health.survey import Survey
 from kvd.net.client_core import parse_endpoint
 
 _PATH: Final = "/debug/clients"
@@ -55,32 +55,29 @@ class ClientUsageCollector:
     _jobs: JobPool
     _sort: str
 
-    def table_lines(self, found: DiscoveredCluster) -> list[str]:
+    def table_lines(self, survey: Survey) -> list[str]:
         """
         Query all members, and return the lines of the table of their heaviest clients.
 
         A line is added for each member that failed to list its clients.
         """
-        members = [one for one in found.members if one.member_id in found.endpoints]
+        reached = [seen for seen in survey.observations if seen.endpoint]
         reports = self._jobs.map(
-            lambda member: self._fetch_clients(
-                found, member.member_id, member.display_name
-            ),
-            members,
+            lambda seen: self._fetch_clients(survey, seen), reached
         )
         rows = [row for report in reports if isinstance(report, list) for row in report]
         notes = [report for report in reports if isinstance(report, str)]
         return [*format_clients(rows, self._sort), *dict.fromkeys(notes)]
 
     def _fetch_clients(
-        self, found: DiscoveredCluster, member_id: str, name: str
+        self, survey: Survey, seen: Observation
     ) -> list[ClientRow] | str:
         """Return a member's clients, or a note that says why they are not shown."""
-        cluster, name = self._cluster, printable(name)
+        cluster, name = self._cluster, printable(seen.member.display_name)
         # Send credentials only to endpoints that the user gave. Whatever listens at an
         # advertised URL must not receive a password.
-        given = found.given_endpoints.get(member_id)
-        endpoint = parse_endpoint(given or found.endpoints[member_id])
+        given = survey.given_endpoints.get(seen.member.member_id)
+        endpoint = parse_endpoint(given or seen.endpoint)
         request = ClientRequest("GET", _PATH, anonymous=given is None)
         try:
             response = cluster.transport.send(endpoint, request, cluster.deadline())

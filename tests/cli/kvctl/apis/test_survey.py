@@ -9,6 +9,7 @@ import pytest
 
 from kvd.cli.kvctl.apis.survey import MemberListUnavailable, MemberStatusCollector
 from kvd.cli.kvctl.connection.failover import Cluster
+from kvd.cli.kvctl.errors import DEFAULT_ENDPOINTS, TimedOut
 from kvd.health.findings import Level
 from kvd.health.health import check_cluster, summarize_health
 from kvd.net.client_core import parse_endpoint
@@ -41,9 +42,13 @@ def member_responses(url, member_id):
     }
 
 
+def survey(responses, *given):
+    collector = make_survey(responses, *given)
+    return collector.survey(collector.list_members())
+
+
 def observe(responses, *given):
-    member_survey = make_survey(responses, *given)
-    return member_survey.fetch_statuses(member_survey.discover_members())
+    return survey(responses, *given).observations
 
 
 def test_each_member_is_queried_at_its_own_client_url():
@@ -73,7 +78,7 @@ def test_querying_all_members_works_without_the_v2_api():
 def test_member_list_comes_from_first_responding_endpoint():
     seen = observe(member_responses(M2, "a2"), M1, M2)
     assert [item.is_reachable for item in seen] == [False, True, False]
-    assert seen[0].problem == f"{M1}/debug/vars: connection refused"
+    assert seen[0].problem == f"{M1}/health: connection refused"
 
 
 def test_member_is_queried_at_the_given_endpoint_if_its_advertised_url_is_down():
@@ -83,29 +88,27 @@ def test_member_is_queried_at_the_given_endpoint_if_its_advertised_url_is_down()
 
 
 def test_member_is_queried_at_its_advertised_url_rather_than_through_a_proxy():
-    found = make_survey(
-        member_responses(PROXY, "a1") | member_responses(M1, "a1"), PROXY
-    ).discover_members()
-    assert found.endpoints == {"a1": M1}
+    responses = member_responses(PROXY, "a1") | member_responses(M1, "a1")
+    assert observe(responses, PROXY)[0].endpoint == M1
 
 
 def test_v3_member_list_is_preferred_over_v2_because_it_identifies_learners():
     responses = member_responses(M1, "a1") | member_responses(M2, "a2")
-    assert {
-        item.learner for item in make_survey(responses, M1).discover_members().members
-    } == {None}
-    listed = {"members": [{"ID": "161", "isLearner": True}, {"ID": "162"}]}
+    assert {item.member.learner for item in observe(responses, M1)} == {None}
+    listed = {
+        "members": [{"ID": "161", "isLearner": True}, {"ID": "162"}, {"ID": "163"}]
+    }
     rejected = json_response(
         {"error": "etcdserver: rpc not supported for learner"}, 400
     )
     responses |= {(M1, V3_LIST): rejected, (M2, V3_LIST): json_response(listed)}
-    members = make_survey(responses, M1, M2).discover_members().members
-    assert [item.learner for item in members] == [True, False]
+    members = observe(responses, M1, M2)
+    assert [item.member.learner for item in members] == [True, False, False]
 
 
 def test_failure_to_query_members_lists_each_endpoints_error():
     with pytest.raises(MemberListUnavailable) as raised:
-        make_survey({(M2, "/health"): json_response({})}, M1, M2).discover_members()
+        make_survey({(M2, "/health"): json_response({})}, M1, M2).list_members()
     assert raised.value.errors == {
         M1: f"{M1}{V3_LIST}: connection refused",
         M2: "the endpoint does not serve the v3 API over HTTP",
@@ -115,12 +118,10 @@ def test_failure_to_query_members_lists_each_endpoints_error():
 def test_querying_all_members_fails_on_an_invalid_or_empty_member_list():
     for body in (b"<html>", b"{}", json.dumps({"members": []}).encode()):
         with pytest.raises(MemberListUnavailable):
-            make_survey(
-                {(M1, "/v2/members"): json_response(body)}, M1
-            ).discover_members()
+            make_survey({(M1, "/v2/members"): json_response(body)}, M1).list_members()
 
 
-def serving(url, member_id, advertised, *, has_leader=True):
+def serving(url, member_id, advertised, *, has_leader=True, connected=()):
     """Return a member's responses, given the client URLs of a1, a2 and a3."""
     members = [
         {"id": f"a{number}", "name": f"m{number}", "clientURLs": urls}
@@ -128,6 +129,9 @@ def serving(url, member_id, advertised, *, has_leader=True):
     ]
     status = {"id": member_id, "lead": "a2" if has_leader else "0"}
     metrics = f'etcd_server_id{{server_id="{member_id}"}} 1\n'
+    metrics += f"etcd_server_has_leader {int(has_leader)}\n"
+    for peer in connected if has_leader else ():
+        metrics += f'etcd_network_active_peers{{Remote="{peer}"}} 1\n'
     return member_responses(url, member_id) | {
         (url, "/v2/members"): json_response({"members": members}),
         (url, "/health"): json_response({"health": has_leader}),
@@ -153,14 +157,21 @@ class Balancer(LookupTransport):
 
 
 def observe_through_balancer(*, per_request=False, **has_leader):
+    connected = [member_id for member_id in has_leader if has_leader[member_id]]
     backends = [
-        serving(PROXY, member_id, [[PROXY]] * 3, has_leader=has_leader[member_id])
+        serving(
+            PROXY,
+            member_id,
+            [[PROXY]] * 3,
+            has_leader=has_leader[member_id],
+            connected=connected,
+        )
         for member_id in has_leader
     ]
     transport = Balancer(backends, per_request)
     cluster = Cluster([parse_endpoint(PROXY)], transport, total_seconds=5, shuffle=list)
     collector = MemberStatusCollector(cluster, SynchronousJobs())
-    return collector.fetch_statuses(collector.discover_members())
+    return collector.survey(collector.list_members()).observations
 
 
 def problems(seen):
@@ -173,8 +184,8 @@ def problems(seen):
 def test_healthy_members_behind_one_balancer_have_no_problem(per_request):
     seen = observe_through_balancer(per_request=per_request, a1=True, a2=True, a3=True)
     assert not problems(seen)
-    assert summarize_health(seen).title.startswith("Could not check")
-    (reached,) = (member for member in seen if not member.is_skipped)
+    assert summarize_health(seen).title == "All 3 members are healthy."
+    (reached,) = (member for member in seen if not member.is_indirect)
     assert reached.metric("etcd_server_id", server_id=reached.member.member_id)
 
 
@@ -184,14 +195,21 @@ def test_lost_quorum_is_reported_behind_one_balancer():
     assert summarize_health(seen).title.startswith("Quorum lost")
 
 
-def test_one_partitioned_member_behind_a_balancer_is_not_a_lost_quorum():
-    seen = observe_through_balancer(a1=False, a2=True, a3=True)
-    assert problems(seen) == {"members"}
-    assert summarize_health(seen).level is Level.WARNING
+@pytest.mark.parametrize("per_request", [False, True])
+@pytest.mark.parametrize("cut_off", "123")
+def test_one_partitioned_member_behind_a_balancer_is_not_a_lost_quorum(
+    per_request, cut_off
+):
+    has_leader = {f"a{number}": number != cut_off for number in "123"}
+    seen = observe_through_balancer(per_request=per_request, **has_leader)
+    assert not problems(seen)
+    assert summarize_health(seen).title == f"m{cut_off} is unreachable."
 
 
-def test_one_dead_and_one_unverified_member_are_not_a_lost_quorum():
-    seen = observe(serving(PROXY, "a1", [[PROXY], [PROXY], [M3]]), PROXY)
+def test_one_dead_and_one_unaddressable_member_are_not_a_lost_quorum():
+    seen = observe(
+        serving(PROXY, "a1", [[PROXY], [PROXY], [M3]], connected=["a2"]), PROXY
+    )
     assert not problems(seen)
     assert summarize_health(seen).title == "m3 is unreachable."
 
@@ -221,17 +239,20 @@ def test_unreachable_majority_is_a_lost_quorum_unless_a_member_is_healthy(has_le
     assert ("quorum" in problems(seen)) is not has_leader
 
 
-def test_member_whose_given_endpoint_fails_is_unreachable_rather_than_skipped():
-    responses = serving(M1, "a1", [[PROXY]] * 3) | serving(M2, "a2", [[PROXY]] * 3)
-    assert observe(responses, M1, M2)[2].is_skipped
-    seen = observe(responses, M1, M2, M3)
-    assert summarize_health(seen).title == "m3 is unreachable."
-    assert f"{M3}/debug/vars: connection refused" in seen[2].problem
+def test_unused_default_port_is_not_taken_for_a_member():
+    responses = serving(LOCAL, "a1", [[M1], [M2]], connected=["a2"])
+    assert observe(responses, *DEFAULT_ENDPOINTS)[1].is_indirect
+
+
+def test_member_whose_health_check_times_out_is_unhealthy():
+    responses = serving(M1, "a1", [[M1]]) | {(M1, "/health"): TimedOut(M1, "late")}
+    (seen,) = observe(responses, M1)
+    assert (seen.endpoint, seen.healthy) == (M1, False)
 
 
 def test_given_endpoint_of_another_cluster_is_a_problem():
-    responses = serving(M1, "a1", [[M1]]) | serving(M2, "a2", [[M1], [M2]])
-    assert not make_survey(responses, M1).discover_members().check_given_endpoints()
-    (found,) = make_survey(responses, M1, M2).discover_members().check_given_endpoints()
+    responses = serving(M1, "a1", [[M1]]) | serving(M2, "ff", [[M2]])
+    assert not survey(responses, M1).problems
+    (found,) = survey(responses, M1, M2).problems
     assert found.level is Level.PROBLEM
     assert found.message.endswith(f"that of m1 has no member at {M2}")

@@ -2,37 +2,46 @@
 
 import pytest
 
-from kvd.cli.kvctl.commands.cluster_health import (
-    check_health,
-    health_summary,
-    parse_health,
-)
-from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
-from tests.cli.kvctl.fake_transport import make_context, run, run_command
+from kvd.cli.kvctl.apis.survey import parse_health
+from kvd.cli.kvctl.commands.cluster_health import check_health
+from kvd.cli.kvctl.errors import EndpointFailed, InvalidResponse
+from tests.cli.kvctl.fake_transport import URL, make_context, run
+from tests.cli.kvctl.observations import LookupTransport, json_response
 
-HEALTHY = {"health": "true"}
-UNHEALTHY = (503, {"health": "false"})
-TWO = {
-    "members": [
-        {"id": "a", "clientURLs": ["http://a:1", "http://a:2"]},
-        {"id": "b", "clientURLs": ["http://b:1"]},
-    ]
-}
-REFUSED = EndpointFailed("http://a:1", "connection refused")
+A1, A2, B = "http://a:1", "http://a:2", "http://b:1"
+LIST = (URL, "/v3/cluster/member/list")
+REFUSED = EndpointFailed(A1, "connection refused")
 
 
-@pytest.mark.parametrize(
-    ("healthy", "of", "result"),
-    [
-        (3, 3, "healthy"),
-        (2, 3, "degraded"),
-        (1, 3, "degraded"),
-        (0, 3, "unavailable"),
-        (0, 0, "healthy"),  # matches etcdctl
-    ],
-)
-def test_health_summary_depends_on_healthy_member_count(healthy, of, result):
-    assert health_summary(healthy, total=of) == f"cluster is {result}"
+def advertising(**urls):
+    members = [{"id": id_, "name": id_, "clientURLs": urls[id_]} for id_ in urls]
+    return {LIST: json_response({"members": members})}
+
+
+def serving(url, *metrics, healthy=True):
+    """Return the responses at a URL that has only /health, and /metrics if given."""
+    responses = {(url, "/health"): json_response({"health": healthy})}
+    if metrics:
+        responses[url, "/metrics"] = json_response("\n".join(metrics).encode())
+    return responses
+
+
+def identity(member_id):
+    return f'etcd_server_id{{server_id="{member_id}"}} 1'
+
+
+def link(local, remote, *, is_up=True):
+    return f'etcd_network_active_peers{{Local="{local}",Remote="{remote}"}} {is_up:d}'
+
+
+def check(responses, flags="", **options):
+    """Return the command's exit status and lines."""
+    context = make_context(f"cluster-health {flags}")
+    context.transport = LookupTransport(responses)
+    return check_health(context, **options), context.streams.out.getvalue().splitlines()
+
+
+TWO = advertising(a=[A1, A2], b=[B])
 
 
 @pytest.mark.parametrize(
@@ -57,108 +66,76 @@ def test_malformed_health_response_is_an_error(body):
         parse_health(body)
 
 
-def test_cluster_health_exits_zero_if_all_members_are_healthy():
-    result = run("cluster-health", TWO, HEALTHY, b"", HEALTHY, REFUSED)
-    assert result.status == 0
-    assert result.out == (
-        "member a is healthy: got healthy result from http://a:1\n"
-        "member b is healthy: got healthy result from http://b:1\n"
-        "cluster is healthy\n"
+def test_members_at_their_own_urls_need_only_the_list_and_health():
+    assert check(TWO | serving(A1) | serving(B)) == (
+        0,
+        [
+            "member a is healthy: got healthy result from http://a:1",
+            "member b is healthy: got healthy result from http://b:1",
+            "cluster is healthy",
+        ],
     )
-    assert [target for _, target, _ in result.sent] == [
-        "/v3/cluster/member/list",
-        *["/health", "/metrics"] * 2,
-    ]
 
 
 def test_member_health_is_taken_from_its_first_client_url_that_responds():
-    context = make_context("cluster-health", TWO, REFUSED, HEALTHY, b"", UNHEALTHY)
-    result = run_command(context)
-    assert result.status == 5
-    assert result.out == (
-        "failed to check the health of member a on http://a:1: connection refused\n"
-        "member a is healthy: got healthy result from http://a:2\n"
-        "member b is unhealthy: got unhealthy result from http://b:1\n"
-        "cluster is degraded\n"
+    responses = TWO | {(A1, "/health"): REFUSED} | serving(A2)
+    assert check(responses | serving(B, healthy=False)) == (
+        5,
+        [
+            "failed to check the health of member a on http://a:1: connection refused",
+            "member a is healthy: got healthy result from http://a:2",
+            "member b is unhealthy: got unhealthy result from http://b:1",
+            "cluster is degraded",
+        ],
     )
-    assert context.transport.endpoints[1:] == [
-        "http://a:1",
-        *["http://a:2"] * 2,
-        "http://b:1",
-    ]
-    assert context.transport.anonymous == [False, True, True, True, True]
 
 
 def test_unreachable_members_and_members_without_client_urls_are_reported():
-    document = {"members": [TWO["members"][0], {"id": "c"}]}
-    result = run(
-        "cluster-health", document, DeadlineExceeded("http://a:1", "late"), b"?"
+    members = [{"id": "a", "name": "a", "clientURLs": [A1, "::"]}, {"id": "c"}]
+    status, lines = check(
+        {
+            LIST: json_response({"members": members}),
+            (A1, "/health"): json_response(b"?"),
+        }
     )
-    assert result.status == 5
-    assert result.out.splitlines() == [
-        "failed to check the health of member a on http://a:1: late",
-        (
-            "failed to check the health of member a on http://a:2: the response is "
-            "not valid JSON: b'?'"
-        ),
-        "member a is unreachable: [http://a:1 http://a:2] are all unreachable",
+    assert status == 5
+    assert f"member a on {A1}: the response is not valid JSON" in lines[0]
+    assert "member a on ::: invalid endpoint" in lines[1]
+    assert lines[2:] == [
+        "member a is unreachable: [http://a:1 ::] are all unreachable",
         "member c is unreachable: no available published client urls",
         "cluster is unavailable",
     ]
-
-
-def test_invalid_client_url_is_reported_without_a_request():
-    result = run("cluster-health", {"members": [{"id": "a", "clientURLs": ["::"]}]})
-    assert result.status == 5
-    assert (
-        "failed to check the health of member a on ::: invalid endpoint" in result.out
-    )
 
 
 def test_health_command_fails_if_the_member_list_is_unavailable():
     result = run("cluster-health", REFUSED)
     assert result.status == 4
     assert result.out == "cluster may be unhealthy: failed to list members\n"
-    assert result.err == "http://a:1: connection refused\n"
-    result = run("cluster-health", (404, b""), (404, b""))
-    assert result.status == 4
-    assert result.err == "the endpoint does not serve the v3 API over HTTP\n"
+    assert result.err.endswith(f"{URL}: connection refused\n")
 
 
-def interrupted_after(rounds, pauses):
+@pytest.mark.parametrize(
+    ("change", "verdict"),
+    [
+        ({LIST: REFUSED} | serving(A1, healthy=False), "unavailable"),
+        (advertising(a=[A1]), "healthy"),
+    ],
+)
+def test_forever_flag_repeats_the_check_with_the_latest_member_list(change, verdict):
+    responses, pauses = TWO | serving(A1), []
+
     def pause(seconds):
         pauses.append(seconds)
-        if len(pauses) == rounds:
+        responses.update(change)
+        if len(pauses) == 2:
             raise KeyboardInterrupt
 
-    return pause
-
-
-@pytest.mark.parametrize("relisted", [TWO, REFUSED], ids=["listed", "list-fails"])
-def test_forever_flag_repeats_the_health_check_until_interrupted(relisted):
-    pauses = []
-    degraded = [TWO, HEALTHY, b"", UNHEALTHY]
-    context = make_context("cluster-health -f", *degraded, relisted, *[UNHEALTHY] * 2)
-    result = run_command(context, check_health, pause=interrupted_after(2, pauses))
-    assert (result.status, pauses) == (0, [10, 10])
-    between = "\nnext check after 10 second...\n\n"
-    first, second, rest = result.out.split(between)
-    assert first.endswith("cluster is degraded\n")
-    assert second.endswith("cluster is unavailable\n")
-    assert rest == ""
-
-
-def test_forever_flag_accepts_a_member_that_was_added_behind_a_balancer():
-    def one_round(ids, responder):
-        members = [{"id": id_, "clientURLs": ["http://balancer:1"]} for id_ in ids]
-        metrics = b'etcd_server_id{server_id="%s"} 1\n' % responder
-        return [{"members": members}, *[HEALTHY, metrics] * len(ids)]
-
-    responses = one_round("ab", b"a") + one_round("abc", b"c")
-    context = make_context("cluster-health -f", *responses)
-    result = run_command(context, check_health, pause=interrupted_after(2, []))
-    assert result.out.count("cluster is healthy") == 2
-    assert "member c is healthy" in result.out
+    status, lines = check(responses, "-f", pause=pause)
+    assert (status, pauses) == (0, [10, 10])
+    assert lines.count("next check after 10 second...") == 2
+    verdicts = [line for line in lines if line.startswith("cluster")]
+    assert verdicts == ["cluster is degraded", f"cluster is {verdict}"]
 
 
 def test_ctrl_c_exits_with_zero_only_with_the_forever_flag():
@@ -168,10 +145,11 @@ def test_ctrl_c_exits_with_zero_only_with_the_forever_flag():
 
 
 def test_member_whose_disk_does_not_respond_is_unhealthy():
-    slow, stuck = b"kvd_save_seconds 2\n", b"kvd_save_seconds 15\n"
-    result = run("cluster-health", TWO, HEALTHY, slow, HEALTHY, stuck)
-    assert result.status == 5
-    assert result.out.splitlines()[1:] == [
+    slow, stuck = serving(A1, "kvd_save_seconds 2"), serving(B, "kvd_save_seconds 15")
+    status, lines = check(TWO | slow | stuck)
+    assert status == 5
+    assert lines[0].startswith("member a is healthy")
+    assert lines[1:] == [
         "member b is unhealthy: its disk has not responded for 15 s",
         "cluster is degraded",
     ]
@@ -188,27 +166,15 @@ def test_member_whose_disk_does_not_respond_is_unhealthy():
 def test_cut_link_is_a_problem_if_the_quorum_depends_on_one_member(
     ids, missing, status, line
 ):
-    members = [
-        {"id": id_, "name": id_, "clientURLs": [f"http://{id_}:1"]} for id_ in ids
-    ]
-    responses = []
+    responses = advertising(**{id_: [f"http://{id_}:1"] for id_ in ids})
     for local in ids:
-        metrics = "".join(
-            f'etcd_network_active_peers{{Local="{local}",Remote="{remote}"}} '
-            f"{int(local + remote not in missing)}\n"
+        links = [
+            link(local, remote, is_up=local + remote not in missing)
             for remote in ids.replace(local, "")
-        )
-        responses += [HEALTHY, metrics.encode()]
-    result = run("cluster-health", {"members": members}, *responses)
-    assert (result.status, result.out.splitlines()[-2]) == (status, line)
-
-
-def advertising(**urls):
-    return {"members": [{"id": id_, "clientURLs": urls[id_]} for id_ in urls]}
-
-
-def metrics_of(member_id):
-    return f'etcd_server_id{{server_id="{member_id}"}} 1\n'.encode()
+        ]
+        responses |= serving(f"http://{local}:1", *links)
+    actual, lines = check(responses)
+    assert (actual, lines[-2]) == (status, line)
 
 
 @pytest.mark.parametrize(
@@ -220,46 +186,44 @@ def metrics_of(member_id):
     ],
 )
 def test_dead_member_is_not_checked_at_a_shared_or_remote_loopback_url(of_a, of_b):
-    listed = advertising(a=[of_a, "http://a:1"], b=[of_b, "http://b:1"])
-    result = run("cluster-health", listed, HEALTHY, metrics_of("a"), REFUSED)
-    assert (result.status, result.err) == (5, "")
-    assert "member b is unreachable: [http://b:1] are all unreachable" in result.out
+    listed = advertising(a=[of_a, A1], b=[of_b, B])
+    status, lines = check(listed | serving(A1) | serving(of_b))
+    assert status == 5
+    assert "member b is unreachable: [http://b:1] are all unreachable" in lines
 
 
 def test_member_is_not_healthy_because_another_responds_at_its_url():
-    result = run("cluster-health", TWO, *[HEALTHY, metrics_of("a")] * 2)
-    assert result.status == 5
-    assert "member b on http://b:1: member a responded instead" in result.out
+    status, lines = check(TWO | serving(A1, identity("a")) | serving(B, identity("a")))
+    assert status == 5
+    assert lines[1].endswith("member b on http://b:1: member a responded instead")
 
 
-def test_members_behind_one_balancer_are_healthy_but_unverified():
-    listed = advertising(a=["http://lb:1"], b=["http://lb:1"])
-    result = run("cluster-health", listed, *[HEALTHY, metrics_of("a")] * 2)
-    assert result.status == 0
-    assert result.out == (
-        "member a is healthy: got healthy result from http://lb:1\n"
-        "member b is healthy: got healthy result from http://lb:1\n"
-        "cluster is healthy\n"
-    )
-    assert "member a is unverified" in result.err
-    assert "member b is unverified" in result.err
+@pytest.mark.parametrize(
+    ("is_up", "status", "state"),
+    [
+        (True, 0, "healthy: not checked directly, but a is connected to it"),
+        (False, 5, "unreachable: a is not connected to it"),
+    ],
+)
+def test_member_behind_a_balancer_is_judged_by_its_peer(is_up, status, state):
+    responses = serving(URL, identity("a"), link("a", "b", is_up=is_up))
+    actual, lines = check(advertising(a=[URL], b=[URL]) | responses)
+    assert (actual, lines[1]) == (status, f"member b is {state}")
+
+
+def test_balancer_that_exposes_only_health_is_at_worst_degraded():
+    assert check(TWO | serving(URL))[1][-1] == "cluster is degraded"
+
+
+def test_full_store_makes_unaddressable_members_unhealthy_too():
+    full = json_response({"health": "false", "reason": "ALARM NOSPACE"}, 503)
+    responses = TWO | serving(URL, identity("a"), link("a", "b"))
+    responses[URL, "/health?exclude=NOSPACE"] = responses[URL, "/health"]
+    _, lines = check(responses | {(URL, "/health"): full})
+    assert lines[1].startswith("member b is unhealthy")
+    assert lines[2] == "cluster is unavailable"
 
 
 def test_unrelated_store_at_a_shared_url_makes_no_member_healthy():
-    listed = advertising(a=["http://lb:1"], b=["http://lb:1"])
-    result = run("cluster-health", listed, *[HEALTHY, metrics_of("f")] * 2)
-    assert result.out.endswith("cluster is unavailable\n")
-
-
-@pytest.mark.parametrize("responder", ["a", "b"])
-def test_member_found_at_a_given_endpoint_is_unverified_if_another_responds(responder):
-    urls = ["http://localhost:1"]
-    listed = {"members": [{"id": id_, "name": id_, "clientURLs": urls} for id_ in "ab"]}
-    identity = {"raft.status": {"id": "a"}}
-    result = run(
-        "cluster-health", listed, listed, identity, HEALTHY, metrics_of(responder)
-    )
-    assert "member a is healthy" in result.out
-    assert ("member a is unverified" in result.err) is (responder == "b")
-    assert "member b is unreachable" in result.out
-    assert "list its address in --endpoints" in result.err
+    _, lines = check(advertising(a=[B], b=[B]) | serving(B, identity("f")))
+    assert lines[-1] == "cluster is unavailable"

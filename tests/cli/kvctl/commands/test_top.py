@@ -16,6 +16,7 @@ from kvd.cli.kvctl.commands.top import (
     format_plain,
 )
 from kvd.health.observations import format_bytes, replication_lag
+from kvd.health.survey import Survey
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.cli.kvctl.fake_transport import Terminal
 from tests.cli.kvctl.observations import (
@@ -37,7 +38,7 @@ class FakeStatusCollector:
     def __init__(self, *observations):
         self.observations = list(observations)
 
-    def discover_members(self):
+    def list_members(self):
         if self.observations[0] is None:
             self.observations.pop(0)
             raise MemberListUnavailable(
@@ -45,8 +46,8 @@ class FakeStatusCollector:
             )
         return self.observations.pop(0)
 
-    def fetch_statuses(self, found):
-        return found
+    def survey(self, found):
+        return Survey(found)
 
 
 def tables(*observations):

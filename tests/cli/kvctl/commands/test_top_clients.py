@@ -5,11 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvd.cli.kvctl.apis.survey import DiscoveredCluster
 from kvd.cli.kvctl.commands.top_clients import SORT_KEYS, ClientUsageCollector
 from kvd.cli.kvctl.connection.transport import EndpointResponse
+from kvd.health.survey import Survey
 from tests.cli.kvctl.conftest import run_kvctl
-from tests.cli.kvctl.observations import make_member
+from tests.cli.kvctl.observations import healthy_observation
 
 RANKED = ("cpu", "memory_bytes", "requests_per_second", "watchers")
 IDLE = dict.fromkeys((*RANKED, "connections", "throttled", "shed"), 0)
@@ -26,12 +26,9 @@ def survey(responses, *, sort="cpu", auth=None, given=()):
         body = json.dumps({"clients": clients}).encode()
         return EndpointResponse(endpoint.url, status, {}, body)
 
-    members = {name: make_member(name) for name in responses}
-    found = DiscoveredCluster(
-        list(members.values()),
-        {member.member_id: f"http://{name}:1" for name, member in members.items()},
-        {},
-        {members[name].member_id: f"http://given-{name}:1" for name in given},
+    found = Survey(
+        [healthy_observation(name) for name in responses],
+        given_endpoints={f"a{name}": f"http://given-{name}:1" for name in given},
     )
     cluster = SimpleNamespace(
         transport=SimpleNamespace(send=send, auth=auth), deadline=lambda: None

@@ -15,7 +15,6 @@ from kvd.base.disk import RealDisk
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.apis.endpoints import are_endpoints_given, tls_files
 from kvd.cli.kvctl.apis.survey import (
-    DiscoveredCluster,
     MemberListUnavailable,
     MemberStatusCollector,
 )
@@ -25,6 +24,7 @@ from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.health import clocks, disk, health, host_names
 from kvd.health.findings import Finding, Level, problem
+from kvd.health.survey import Survey
 from kvd.net.client_core import is_remote_loopback
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
         return
     collector = MemberStatusCollector(cluster, jobs)
     try:
-        found = collector.discover_members()
+        survey = collector.survey(collector.list_members())
     except MemberListUnavailable as error:
         for url, text in error.errors.items():
             # If access was denied, the error's second line says which credentials are
@@ -77,18 +77,23 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
             yield problem("quorum", f"{url} {state}: {reason}", credentials or hint)
         yield from _check_server_certificates(cluster.endpoints, files, jobs)
         return
-    seen = collector.fetch_statuses(found)
-    yield from found.check_given_endpoints()
-    summary = health.summarize_health(seen)
-    yield Finding(summary.level, "health", summary.title)
+    seen = survey.observations
+    members = [observation.member for observation in seen]
+    if survey.problems:  # No summary is true of two clusters.
+        yield from survey.problems
+    else:
+        summary = health.summarize_health(seen)
+        yield Finding(summary.level, "health", summary.title)
     yield from health.check_cluster(seen)
-    yield from clocks.check_clocks(_sample_member_clocks(found, cluster, jobs))
-    hosts = host_names.advertised_hosts(found.listed)
+    yield from clocks.check_clocks(_sample_member_clocks(survey, cluster, jobs))
+    hosts = host_names.advertised_hosts(members)
     resolved = {host: jobs.submit(_resolve_host, host) for host in hosts}
-    yield from host_names.check_host_names(found.listed, lambda host: resolved[host]())
+    yield from host_names.check_host_names(
+        members, lambda host: resolved[host](), is_direct=survey.is_direct
+    )
     advertised = [
         url
-        for member in found.listed
+        for member in members
         for url in member.client_urls
         if not is_remote_loopback(url, cluster.endpoints)
     ]
@@ -155,7 +160,7 @@ def _read_file(path: str) -> bytes:
 
 
 def _sample_member_clocks(
-    found: DiscoveredCluster, cluster: Cluster, jobs: JobPool
+    survey: Survey, cluster: Cluster, jobs: JobPool
 ) -> dict[str, list[clocks.DateHeaderSample]]:
     """
     Read each reachable member's clock several times within one second.
@@ -174,10 +179,12 @@ def _sample_member_clocks(
                     taken.append(clocks.DateHeaderSample(sent_at, time.time(), date))
         return taken
 
-    names = {member.member_id: member.display_name for member in found.members}
-    seen = jobs.map(sample_clock, found.endpoints.values())
-    members = (names.get(member_id, member_id) for member_id in found.endpoints)
-    return dict(zip(members, seen, strict=True))
+    endpoints = {
+        seen.member.display_name: seen.endpoint
+        for seen in survey.observations
+        if seen.endpoint
+    }
+    return dict(zip(endpoints, jobs.map(sample_clock, endpoints.values()), strict=True))
 
 
 def _check_server_certificates(
