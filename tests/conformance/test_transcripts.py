@@ -134,7 +134,7 @@ NOBODY = [
     ("cluster-health", 4),
     ("member list", 2),
     ("member remove 1", 2),
-    ("member add new bad", 2),
+    (f"member add new {NEW}", 2),
     ("user list", 2),
     ("user add ann", 2),
     ("role grant r --path /a --read", 2),

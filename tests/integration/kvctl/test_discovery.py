@@ -130,7 +130,7 @@ def run_client(namespace, program, line, **environ):
     [
         (0, "--insecure-discovery --discovery-srv plain.{domain} get /a", {}),
         (0, "--insecure-discovery --no-sync -D plain.{domain} get /a", {}),
-        (0, "--debug --insecure-discovery -D plain.{domain} get /a", {}),
+        (0, "--debug --no-sync --insecure-discovery -D plain.{domain} get /a", {}),
         (0, "-D plain.{domain} get /a", {"ENDPOINTS": "http://127.0.0.1:2379"}),
         (0, "--no-sync --insecure-discovery -D both.{domain} get /a", {}),
         (2, "-D both.{domain} get /a", {}),

@@ -10,9 +10,11 @@ from kvd.base.gocompat import strings
 from kvd.cli.kvctl.apis.members import MembershipClient
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import (
+    BAD_CONNECTION,
     AllEndpointsFailed,
     CommandError,
     InvalidResponse,
+    command_error,
 )
 from kvd.health.member import Member
 
@@ -56,13 +58,22 @@ def _format_member(member: Member, *, is_leader: bool) -> str:
     )
 
 
-def _connect(context: Context) -> MembershipClient:
-    return MembershipClient(context.cluster, context.cluster.deadline())
+@contextmanager
+def _connect(context: Context) -> Iterator[MembershipClient]:
+    """Use only the given endpoints, and exit like etcdctl 2 if none is reachable."""
+    cluster = context.connect(sync=False)
+    try:
+        yield MembershipClient(cluster, cluster.deadline())
+    except AllEndpointsFailed as error:
+        is_unreachable = all(failure.connection for failure in error.failures)
+        if is_unreachable and not context.is_set("no-sync"):
+            raise command_error(error, BAD_CONNECTION) from None
+        raise
 
 
 def list_members(context: Context) -> None:
-    membership = _connect(context)
-    listed = membership.members()
+    with _connect(context) as membership:
+        listed = membership.members()
     leader_id = ""
     try:
         leader_id = membership.leader_id()
@@ -78,10 +89,9 @@ def list_members(context: Context) -> None:
 
 def add_member(context: Context) -> None:
     name, url = context.args
-    membership = _connect(context)
-    peer_urls = _parse_peer_urls(url)
     is_replica = context.is_set("read-replica")
-    with _explain_rejected_change():
+    with _connect(context) as membership, _explain_rejected_change():
+        peer_urls = _parse_peer_urls(url)
         added = (membership.add_learner if is_replica else membership.add)(peer_urls)
         context.print_lines(
             f"Added member named {name} with ID {added.member_id} to cluster"
@@ -94,20 +104,20 @@ def add_member(context: Context) -> None:
 
 def remove_member(context: Context) -> None:
     (given,) = context.args
-    membership = _connect(context)
-    member = _find_member(membership, given)
-    with _explain_rejected_change():
-        membership.remove(member)
+    with _connect(context) as membership:
+        member = _find_member(membership, given)
+        with _explain_rejected_change():
+            membership.remove(member)
     context.print_lines(f"Removed member {member.member_id} from cluster")
 
 
 def update_member(context: Context) -> None:
     given, urls = context.args
-    membership = _connect(context)
-    peer_urls = _parse_peer_urls(*urls.split(","))
-    member = _find_member(membership, given)
-    with _explain_rejected_change():
-        membership.update(member, peer_urls)
+    with _connect(context) as membership:
+        peer_urls = _parse_peer_urls(*urls.split(","))
+        member = _find_member(membership, given)
+        with _explain_rejected_change():
+            membership.update(member, peer_urls)
     context.print_lines(f"Updated member with ID {member.member_id} in cluster")
 
 

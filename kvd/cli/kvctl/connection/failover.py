@@ -27,13 +27,12 @@ from kvd.cli.kvctl.errors import (
     V2Disabled,
     plain_message,
 )
-from kvd.health.member import Member
+from kvd.health.client_urls import is_among
 from kvd.net.client_core import (
     Endpoint,
     Verdict,
     backoff_seconds,
     classify_response,
-    is_remote_loopback,
     may_discover,
     parse_endpoint,
 )
@@ -272,11 +271,10 @@ class Cluster:
 
     def sync(self) -> None:
         """
-        Replace the configured endpoints with the client URLs of all members.
+        Append the members' client URLs that :func:`may_discover` allows, for failover.
 
-        The configured endpoints remain if :func:`may_discover` allows none of them, as
-        behind a proxy that terminates TLS or in an application's site. They also
-        remain if they may be the only way to a member that advertises only loopback.
+        The endpoint that has just responded stays first. Behind a tunnel or a mapped
+        port, it may be the only one that leads to this cluster.
 
         :raises ClusterError: if no member is reachable, or none returns a member list.
         """
@@ -288,16 +286,12 @@ class Cluster:
             found = [parse_endpoint(url) for url in urls][:ENDPOINTS_MAX]
         except ValueError as error:
             raise InvalidResponse(str(error)) from None
-        found = [item for item in found if may_discover(item, self._endpoints)]
-        if not found or any(map(self._has_only_remote_loopback, members)):
-            found += [item for item in self._endpoints if item not in found]
-        if {*found} != {*self._endpoints} or len(found) != len(self._endpoints):
-            self._endpoints = tuple(self._shuffle(found))
-            self._preferred_index = 0
-            self._probed_for.clear()
-
-    def _has_only_remote_loopback(self, member: Member) -> bool:
-        ignored = [
-            is_remote_loopback(url, self.endpoints) for url in member.client_urls
-        ]
-        return bool(ignored) and all(ignored)
+        first = self._preferred_index
+        given = self._endpoints[first:] + self._endpoints[:first]
+        found = [item for item in found if may_discover(item, given)]
+        if not is_among(given[0].url, urls):
+            # The endpoint forwards, so the members' loopback may not be this machine's.
+            found = [item for item in found if not item.is_loopback]
+        merged = dict.fromkeys([*given, *self._shuffle(found)])
+        self._endpoints = tuple(merged)[:ENDPOINTS_MAX]
+        self._preferred_index = 0

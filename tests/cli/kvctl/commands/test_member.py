@@ -217,4 +217,4 @@ def test_member_removal_that_would_lose_quorum_prints_the_server_error_and_a_hin
 def test_member_command_does_not_fall_back_to_v2_if_the_cluster_is_unreachable():
     nobody = EndpointFailed("http://m1:2379", "connection refused", connection=True)
     result = run("member add two http://b:1", nobody)
-    assert (result.status, "strict-reconfig-check" in result.hint) == (1, False)
+    assert (result.status, "strict-reconfig-check" in result.hint) == (2, False)

@@ -164,15 +164,15 @@ def test_only_a_write_that_was_sent_may_still_take_effect(transport, method, ver
     assert ("may still take effect" in str(caught.value)) == is_unknown
 
 
-def test_endpoint_sync_replaces_endpoints_with_the_members_client_urls(transport):
+def test_endpoint_sync_appends_the_members_client_urls(transport):
     transport.responses = {A: members(B, C)}
     client = cluster(transport, A)
     client.sync()
-    assert client.endpoints == (B, C)
+    assert client.endpoints == (A, B, C)
 
 
 @pytest.mark.parametrize(
-    ("given", "taken"), [(f"{A}/kvd", f"{A}/kvd"), ("unix:///run/kvd.sock", B)]
+    ("given", "taken"), [(f"{A}/kvd", []), ("unix:///run/kvd.sock", [B])]
 )
 def test_endpoint_sync_stays_at_a_mount_point_but_not_at_a_socket(
     transport, given, taken
@@ -180,7 +180,7 @@ def test_endpoint_sync_stays_at_a_mount_point_but_not_at_a_socket(
     transport.responses = {given: members(B)}
     client = cluster(transport, given)
     client.sync()
-    assert client.endpoints == (taken,)
+    assert client.endpoints == (given, *taken)
 
 
 def test_syncing_an_unchanged_endpoint_list_keeps_the_last_working_endpoint_first(
@@ -189,7 +189,7 @@ def test_syncing_an_unchanged_endpoint_list_keeps_the_last_working_endpoint_firs
     transport.responses = {A: connection_error(A), B: members(B, A)}
     client = cluster(transport, A, B)
     client.sync()
-    assert client.endpoints == (A, B)
+    assert client.endpoints == (B, A)
     client.send(ClientRequest("GET", "/x"))
     assert transport.sent == [A, B, B]
 
@@ -198,7 +198,7 @@ def test_syncing_an_unchanged_endpoint_list_keeps_the_last_working_endpoint_firs
     ("given", "listed", "taken"),
     [
         (["https://a:1"], ["http://b:1", "https://b:2"], ["https://b:2"]),
-        (["https://a:1"], ["http://b:1"], ["https://a:1"]),
+        (["https://a:1"], ["http://b:1"], []),
         (["http://a:1"], ["http://b:1", "https://b:2"], ["http://b:1", "https://b:2"]),
     ],
 )
@@ -208,7 +208,7 @@ def test_endpoint_sync_drops_http_urls_if_all_given_endpoints_use_https(
     transport.responses = {given[0]: members(*listed)}
     client = cluster(transport, *given)
     client.sync()
-    assert client.endpoints == tuple(taken)
+    assert client.endpoints == (*given, *taken)
 
 
 @pytest.mark.parametrize(
@@ -331,13 +331,18 @@ LOCAL = "http://127.0.0.1:2379"
 @pytest.mark.parametrize(
     ("given", "advertised", "taken"),
     [
-        (A, [[B, LOCAL], [C, LOCAL]], {B, C}),
+        (A, [[B, LOCAL], [C, LOCAL]], {A, B, C}),
         (A, [[LOCAL]], {A}),
         (A, [[LOCAL], [B]], {A, B}),
-        ("http://localhost:1", [[LOCAL], [B]], {LOCAL, B}),
+        ("http://localhost:1", [[LOCAL], [B]], {"http://localhost:1", B}),
+        (
+            "http://localhost:1",
+            [[LOCAL], ["http://127.0.0.1:1"]],
+            {"http://localhost:1", "http://127.0.0.1:1", LOCAL},
+        ),
     ],
 )
-def test_endpoint_sync_takes_loopback_urls_only_from_a_loopback_endpoint(
+def test_endpoint_sync_takes_loopback_urls_only_from_an_advertised_loopback_url(
     transport, given, advertised, taken
 ):
     listed = [{"id": "1", "clientURLs": urls} for urls in advertised]
