@@ -46,5 +46,6 @@ VOLUME /var/lib/kvd
 EXPOSE 2379 2380 2381
 # The health check uses the metrics port, which needs no client certificate.
 HEALTHCHECK --interval=10s --timeout=10s --start-period=60s \
-    CMD for port in 2381 2379; do python3 -c "import urllib.request as r; r.urlopen('http://127.0.0.1:$port/livez', timeout=4)" 2> /dev/null && exit; done; exit 1
-ENTRYPOINT ["kvd"]
+    CMD for port in 2381 2379; do no_proxy='*' python3 -c "import urllib.request as r; r.urlopen('http://127.0.0.1:$port/livez', timeout=4)" 2> /dev/null && exit; done; exit 1
+# etcd's image has no entry point, so a command that was written for it names the program.
+ENTRYPOINT ["sh", "-c", "case ${1:--} in -*|backup|restore) set -- kvd \"$@\";; esac; exec \"$@\"", "sh"]

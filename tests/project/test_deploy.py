@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import signal
@@ -174,3 +175,30 @@ def test_dockerfile_copies_only_existing_files():
     for line in copied:
         for name in line.split():
             assert (ROOT / name).exists(), name
+
+
+@pytest.mark.parametrize(
+    ("command", "started"),
+    [
+        ([], "kvd"),
+        (["--name", "a b"], "kvd|--name|a b"),
+        (["restore", "file"], "kvd|restore|file"),
+        (["backup"], "kvd|backup"),
+        (["etcd", "--name", "*"], "etcd|--name|*"),
+        (["./etcd"], "etcd"),
+        (["etcdctl", "endpoint", "health"], "etcdctl|endpoint|health"),
+    ],
+)
+def test_image_runs_kvd_unless_the_command_names_a_program(tmp_path, command, started):
+    for name in ("kvd", "etcd", "etcdctl"):
+        script = f'#!/bin/sh\nset -- {name} "$@"; IFS="|"; echo "$*"\n'
+        (tmp_path / name).write_text(script)
+        (tmp_path / name).chmod(0o755)
+    (entry_point,) = re.findall(r"^ENTRYPOINT (.*)$", DOCKERFILE, re.MULTILINE)
+    output = subprocess.check_output(
+        json.loads(entry_point) + command,
+        env={"PATH": f"{tmp_path}:/bin"},
+        cwd=tmp_path,
+        text=True,
+    )
+    assert output == f"{started}\n"
