@@ -39,18 +39,16 @@ if TYPE_CHECKING:
 NO_SUCH_COMMAND = 3
 INTERRUPTED = 128 + signal.SIGINT
 PIPE_CLOSED = 128 + signal.SIGPIPE
-_ONLY_ETCDCTL: Final = (
-    "defrag elect endpoint make-mirror migrate move-leader snapshot txn"
-)
+_ONLY_ETCDCTL: Final = "defrag elect make-mirror migrate move-leader snapshot txn"
 _EQUIVALENTS: Final = {
-    "endpoint": {"health": "kvctl cluster-health", "status": "kvctl status"},
+    "endpoint": {"status": "kvctl status", "hashkv": "etcdctl endpoint hashkv"},
     "snapshot": {
         "save": "kvctl backup save",
         "status": "kvctl backup verify",
         "restore": "kvd restore",
     },
 }
-"""kvd's own commands for the subcommands of etcdctl that kvctl lacks."""
+"""The replacements for the subcommands of etcdctl that kvctl lacks."""
 _NAMES_IN_V3: Final = {"set": "put", "rm": "del"}
 _COMMANDS: Final = {"2": v2_table.COMMANDS, "3": v3_table.COMMANDS}
 _OTHER_API: Final = {"2": "3", "3": "2"}
@@ -280,6 +278,8 @@ def _suggest_alternative(error: click.UsageError, argv: Sequence[str], api: str)
         return f"put {name} before the command"
     if name == "bench":
         return "kvctl bench has been removed; use: etcdctl check perf"
+    if name in _EQUIVALENTS["endpoint"] and "endpoint" in argv:
+        return _suggest_equivalent("endpoint", argv)
     if name in _ONLY_ETCDCTL.split():
         return _suggest_equivalent(name, argv)
     if name[0] == "-" and name[1:].isdigit():

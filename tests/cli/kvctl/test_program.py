@@ -180,7 +180,6 @@ def test_every_command_of_the_other_api_says_what_to_add(kvctl, api, other):
         ("get /a --prefix --sort-by KEY", "No such option"),
         ("-o extended get /a", "add --api 2"),
         ("txn", "use: etcdctl txn"),
-        ("endpoint health", "use: kvctl cluster-health"),
         ("endpoint --cluster status", "use: kvctl status"),
         ("endpoint hashkv", "use: etcdctl endpoint"),
         ("snapshot save status", "use: kvctl backup save"),

@@ -32,7 +32,7 @@ def connect(
     """
     Connect to the cluster specified by the command's flags.
 
-    :param sync: True to replace the endpoints with the members' advertised client URLs,
+    :param sync: True to append the members' advertised client URLs to the endpoints,
         unless ``--no-sync`` is given.
     :param request_settings: the settings to use instead of :func:`build_settings`.
     :raises CommandError: if the flags are invalid or the cluster is unreachable.
@@ -65,7 +65,7 @@ def _sync_endpoints(
     """
     Discover the members' client URLs. Most errors leave the endpoints unchanged.
 
-    :raises CommandError: if no endpoint is reachable, or no member has a client URL.
+    :raises CommandError: if no endpoint is reachable.
     """
     given = ",".join(cluster.endpoints)
     if debug_log is not None:
@@ -104,16 +104,21 @@ def configured_endpoints(context: Context) -> list[Endpoint]:
 
     :raises CommandError: if an endpoint is malformed or the DNS lookup fails.
     """
-    texts = _discover_endpoints(context)
-    if not texts:
-        given = _endpoints_setting(context)
-        texts = given.strip(",").split(",") if given else [*DEFAULT_ENDPOINTS]
+    texts = endpoint_texts(context) or DEFAULT_ENDPOINTS
     files = tls_files(context)
     has_tls = bool(files.ca or files.certificate)
     try:
         return [parse_endpoint(text, has_tls=has_tls) for text in texts]
     except ValueError as error:
         raise CommandError(str(error)) from None
+
+
+def endpoint_texts(context: Context) -> list[str]:
+    """Return the endpoints as the user or DNS spelled them, without any defaults."""
+    given = _endpoints_setting(context)
+    return _discover_endpoints(context) or (
+        given.strip(",").split(",") if given else []
+    )
 
 
 def are_endpoints_given(context: Context) -> bool:

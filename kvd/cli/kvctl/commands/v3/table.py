@@ -28,6 +28,7 @@ _KEYS: Final = (
     flag("--prefix", "Select all keys with the prefix KEY."),
 )
 _RANGE: Final = (*_KEYS, flag("--from-key", "Select KEY and all keys after it."))
+_CLUSTER: Final = flag("--cluster", "Check the client URLs of all members instead.")
 _LEASE: Final = argument("lease", lease_id)
 _USER: Final = argument("user")
 _ROLE: Final = argument("role")
@@ -113,6 +114,18 @@ COMMANDS: Final = (
         CliCommand("list", "list_alarms", "List the active alarms."),
         CliCommand("disarm", "disarm", "Clear all alarms, and list them."),
         module="commands.v3.maintenance",
+    ),
+    Group(
+        "endpoint",
+        "Check individual endpoints.",
+        CliCommand(
+            "health",
+            "check_health",
+            "Check that each endpoint serves a linearizable read.",
+            _CLUSTER,
+        ),
+        options=(_CLUSTER,),
+        module="commands.v3.endpoint",
     ),
     Group(
         "lease",
