@@ -50,7 +50,8 @@ from kvd.net.http.screening import (
     make_private,
 )
 from kvd.net.http2.connection import Http2Connection
-from kvd.net.tls.port import has_peer_certificate
+from kvd.net.http2.startup import contains_request
+from kvd.net.tls.port import has_offered_http1, has_peer_certificate
 
 if TYPE_CHECKING:
     from twisted.web import server
@@ -203,6 +204,15 @@ class ClientPort(HttpPort):
         if root is not None:
             self.authorization.attribute_to_user(request, root)
         return root is not None
+
+    def accepts_http2_early(self, transport: object, data: bytes) -> bool:
+        """
+        Accept a client that has sent a request, or that also speaks HTTP/1.
+
+        A gRPC client waits for the server's settings, and uses other members meanwhile.
+        It must not get them yet, or a share of its calls would be held here.
+        """
+        return contains_request(data) or has_offered_http1(transport)
 
     def create_http2_connection(self, client: ClientIdentity) -> PortConnection:
         """Create the HTTP/2 connection that serves a client's gRPC and HTTP calls."""

@@ -30,6 +30,7 @@ from kvd.net.http.write_buffer import (
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.http_requests import HttpRequests
+from kvd.net.http2.startup import HeldCall
 from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
 
 if TYPE_CHECKING:
@@ -54,7 +55,19 @@ def _assign_stream_receiver(
 ) -> None:
     """Choose the stream receiver for requests with these headers."""
     receiver = receiver_for(headers, http.client)
-    headers.receiver = http if receiver is None else receiver
+    if receiver is None:
+        headers.receiver = http  # The port itself holds all but the early routes.
+    elif http.server.is_open:
+        headers.receiver = receiver
+    else:
+        headers.is_frequent = False  # Each held call needs a receiver of its own.
+        headers.receiver = HeldCall(
+            partial(_assign_stream_receiver, receiver_for, http)
+        )
+
+
+def _start_held_stream(stream: Http2Stream) -> None:
+    stream.receiver.on_port_open(stream)
 
 
 def _time_out_stream(stream: Http2Stream) -> None:
@@ -221,9 +234,14 @@ class Http2Connection:
     # -- Called by the port ------------------------------------------------------------
 
     def resume(self) -> None:
-        """
-        Do nothing: this hook resumes HTTP/1 connections, and HTTP/2 does not need it.
-        """
+        """Start the calls that were held until the port opened."""
+        self._scheduler.queue_task(self._start_held_streams, self._flow)
+
+    def _start_held_streams(self) -> None:
+        if not self._closing:
+            self._for_each_stream(
+                list(self._layer.streams.values()), _start_held_stream
+            )
 
     def _process_buffered_input(self) -> None:
         if not self._closing:

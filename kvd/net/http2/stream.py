@@ -43,6 +43,9 @@ class StreamReceiver:
     def on_data(self, stream: Http2Stream, data: bytes, ended: bool) -> None:
         """Handle part of the request body. ``ended`` is true for the last part."""
 
+    def on_port_open(self, stream: Http2Stream) -> None:
+        """Start a request that was held while the member was starting."""
+
     def time_out(self, stream: Http2Stream) -> None:
         """End a stream whose request body has not arrived in time."""
 
