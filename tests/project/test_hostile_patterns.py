@@ -69,7 +69,7 @@ WORST = {
         fill("a", begin="20260101T000000Z-")
     ],
     "kvd.server.options.load._SERVICE_LINK": [option("A_SERVICE_PORT_")],
-    "kvd.cli.backup._TIMESTAMP_NAME": [fill("0")],
+    "kvd.features.backup.rotation._TIMESTAMP_NAME": [fill("0")],
     "kvd.net.client_core._LOOPBACK_HOST": [option("127.", "!"), option("0.", "!")],
     "kvd.net.client_core._URL_PATTERN": [option("a", "#"), option("/a", "#")],
     "kvd.bootstrap.discovery.registry._DIGITS": [fill("0")],
