@@ -121,7 +121,7 @@ def test_quota_alarm_is_reported_once_and_does_not_affect_quorum():
             0,
             (
                 "only the v2 API has authentication enabled, so only its root user can "
-                "write through the v3 API"
+                "write through the v3 API (anyone can, with enable-v2: false)"
             ),
         ),
         (

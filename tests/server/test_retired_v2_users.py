@@ -78,17 +78,31 @@ def test_retired_v2_root_has_no_effect_on_the_ui_the_membership_or_metrics(clust
     assert 'kvd_authentication{api="v2"}' not in metrics
 
 
-def test_turning_off_v2_does_not_open_a_cluster_with_only_v2_authentication(cluster):
+def test_turning_off_v2_keeps_administration_behind_v2_authentication(cluster):
     member = cluster.follower()
     enable_v2_auth(cluster)
     cluster.reconfigure(member, enable_v2=False)
     for method, message in {
         "cluster/member/add": {"peerURLs": ["http://10.9.9.9:2380"]},
         "auth/user/add": {"name": "root", "password": "mine"},
-        "kv/put": {"key": b"a"},
+        "maintenance/alarm": {"action": "ACTIVATE", "alarm": "NOSPACE"},
     }.items():
         with pytest.raises(PermissionDenied):
             cluster.result_of(cluster.v3_client(member).call(method, message))
     cluster.update_peer_url(member, cluster.hosts[member].peer_url, V2_ROOT)
     _, metrics = request(cluster, member, "GET", "/metrics")
     assert 'kvd_authentication{api="v2"} 1' in metrics
+
+
+@pytest.mark.parametrize("auth", [None, V2_ROOT])
+def test_v3_applications_need_no_v2_password_without_the_v2_api(cluster, auth):
+    member = cluster.follower()
+    enable_v2_auth(cluster)
+    cluster.reconfigure(member, enable_v2=False)
+    for method, message in {
+        "kv/put": {"key": b"a"},
+        "lease/grant": {"ID": 7, "TTL": 60},
+        "lock/lock": {"name": b"lock", "lease": 7},
+        "election/campaign": {"name": b"election", "lease": 7},
+    }.items():
+        cluster.result_of(cluster.v3_client(member, auth=auth).call(method, message))
