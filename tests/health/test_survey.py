@@ -137,3 +137,35 @@ def test_two_leaders_of_separate_clusters_are_a_problem(emptied_id, given):
 )
 def test_election_is_not_a_split_brain(deposed):
     assert not survey([A, B], {A: deposed, B: leader("b", "abc")}).problems
+
+
+def test_dead_learner_is_down_rather_than_unchecked():
+    members = [MEMBERS[0], MEMBERS[1]._replace(learner=True)]
+    found = survey([A], {A: responder("a", connected="")}, {A: members})
+    assert [*map(describe, found.observations)] == ["direct", "down"]
+
+
+def test_member_list_that_marks_learners_is_preferred():
+    unmarked = [member._replace(learner=None) for member in MEMBERS]
+    responders = {A: responder("a"), B: responder("b")}
+    found = survey([A, B], responders, {A: unmarked, B: MEMBERS})
+    assert [seen.member for seen in found.observations] == MEMBERS
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+def test_full_store_applies_to_all_members_and_makes_the_cluster_unavailable(is_full):
+    found = survey([PORT_1], {PORT_1: responder("a", store_is_full=is_full)})
+    assert [seen.store_is_full for seen in found.observations] == [is_full] * 3
+    assert found.is_available != is_full
+
+
+@pytest.mark.parametrize("size", [1, 2])
+def test_tunneled_response_without_an_id_is_attributed_only_to_a_sole_member(size):
+    found = survey([PORT_1], {PORT_1: responder("")}, {PORT_1: MEMBERS[:size]})
+    assert (describe(found.observations[0]) == "direct") == (size == 1)
+
+
+def test_dead_endpoint_is_a_failure_of_its_member_and_not_another_cluster():
+    found = survey([A, C], {A: responder("a"), B: responder("b")})
+    assert found.failures == {"a": {}, "b": {}, "c": {C: "connection refused"}}
+    assert not found.problems

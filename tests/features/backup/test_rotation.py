@@ -6,6 +6,7 @@ import attrs
 import pytest
 
 from kvd.base.disk import RealDisk
+from kvd.features.backup.data_dir_copy import UNFINISHED
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.directory_identity import (
     DirectoryIdentity,
@@ -122,3 +123,11 @@ def test_backup_that_cannot_be_deleted_is_reported(job):
     oldest.symlink_to(oldest.rename(job.directory / "elsewhere"))
     job.night(7, status=1)
     assert "the backup is complete, but" in job.err
+
+
+def test_directory_that_only_ends_like_a_partial_backup_is_left_alone(job):
+    job.nights(5)
+    other = job.directory / f"b/001-export{UNFINISHED}"
+    other.mkdir()
+    job.nights(6, 7)
+    assert other.exists()
