@@ -345,3 +345,24 @@ def test_divergence_without_a_majority_names_all_differing_members():
 def test_low_disk_space_is_found_under_the_metric_names_of_kvd_1_0(metrics):
     old = healthy_observation("m2", metrics=metrics)
     assert "space" in messages_by_topic(LEADER, old, healthy_observation("m3"))
+
+
+def test_stuck_disks_of_a_majority_are_a_problem_although_health_passes():
+    stuck = [
+        healthy_observation(name, metrics={"kvd_save_seconds": 60}, has_quorum=True)
+        for name in ("m2", "m3")
+    ]
+    finding = next(check_quorum([LEADER, *stuck]))
+    assert (finding.about, finding.level) == ("quorum", Level.PROBLEM)
+    assert "force-new-cluster" not in finding.advice
+
+
+def test_bare_quorum_warns_that_no_other_member_may_fail():
+    second = healthy_observation("m2", has_quorum=True)
+    found = messages_by_topic(LEADER, second, unreachable_observation("m3"))
+    assert "another failure would lose the quorum" in found["quorum"]
+
+
+def test_ample_disk_space_causes_no_warning():
+    metrics = {"kvd_disk_free_bytes": 1 << 40, "kvd_disk_reserve_bytes": 1 << 20}
+    assert "space" not in messages_by_topic(healthy_observation(metrics=metrics))

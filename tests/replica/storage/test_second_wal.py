@@ -3,6 +3,7 @@
 import copy
 import errno
 import shutil
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -10,6 +11,9 @@ import pytest
 from kvd.base.disk import RealDisk
 from kvd.errors import CorruptionError, StorageError
 from kvd.replica.storage.contents import read_contents
+from kvd.replica.storage.data_dir import DataDir
+from kvd.replica.storage.second_wal import reject_stale_wal
+from kvd.replica.storage.tail import WalPosition
 from tests.replica.storage.backup_helpers import run
 from tests.replica.storage.fakes import WAL, StorageFixture, entries, meta_at, state
 
@@ -195,3 +199,11 @@ def test_backup_reports_a_member_directory_that_cannot_be_listed():
     machine.disk.list = failing
     with pytest.raises(StorageError, match="/data/member: failed"):
         run(read_contents(machine.disk, machine.settings, pause=float))
+
+
+def test_wal_that_ends_exactly_at_the_recorded_position_is_not_stale(member):
+    data = DataDir(member.disk, member.settings)
+    replay = SimpleNamespace(segments=[SimpleNamespace(sequence=2)], size=100)
+    reject_stale_wal(data, replay, WalPosition(2, 100))
+    with pytest.raises(StorageError, match="is older than"):
+        reject_stale_wal(data, replay, WalPosition(2, 101))
