@@ -121,6 +121,13 @@ def recorded_wal_position(disk: Disk, data: DataDir) -> WalPosition:
     return last_synced_position(disk.list(data.member_dir))
 
 
+def forget_wal_position(disk: Disk, data: DataDir) -> None:
+    """Delete the position of a former member's WAL, which a new WAL would not reach."""
+    while (position := recorded_wal_position(disk, data)) != START:
+        disk.remove(_marker_path(data, position))
+        disk.sync_directory(data.member_dir)
+
+
 def reject_stale_wal(data: DataDir, replay: WalReplay, recorded: WalPosition) -> None:
     """
     Check that a replayed WAL reaches the position that the data directory records.

@@ -151,6 +151,16 @@ def test_copy_is_rejected_after_the_wal_has_moved_back(member):
     member.use(member.outer).assert_wal_is_stale()
 
 
+def test_new_member_does_not_inherit_the_position_of_a_deleted_one(member):
+    member.inner.rename(member.outer)
+    member.open().close()
+    shutil.rmtree(member.outer)
+    (member.inner.parent / "identity").unlink()
+    member.open().close()
+    member.open().close()
+    assert member.recovered.entries == ()
+
+
 def test_copy_under_a_mount_point_is_rejected():
     machine = StorageFixture().open()
     machine.save(state(commit=6), entries(1, 6))
