@@ -25,6 +25,7 @@ from kvd.replica.storage.records import (
     decode_segment_header,
 )
 from kvd.replica.storage.recovery import NO_SNAPSHOT
+from kvd.replica.storage.second_wal import recorded_wal_position
 from kvd.replica.storage.segments import Segment, SegmentReader, list_segments
 from kvd.replica.storage.snapshots import (
     SnapshotFile,
@@ -72,7 +73,8 @@ def _read_intact_data(
     ]
     snapshot = yield from _newest_intact_snapshot(files, paths, identity, notes)
     log = _SparseLog(snapshot.meta, notes)
-    yield from log.read(files, segments, identity, last_synced_position(names))
+    synced = max(last_synced_position(names), recorded_wal_position(disk, data))
+    yield from log.read(files, segments, identity, synced)
     entries = log.salvageable_entries(skip_lost=skip_lost)
     if snapshot is NO_SNAPSHOT and not entries:
         problem = "there is no intact snapshot, and the first log entry is lost"

@@ -12,6 +12,7 @@ from kvd.base.disk import RealDisk
 from kvd.errors import CorruptionError, StorageError
 from kvd.replica.storage.contents import read_contents
 from kvd.replica.storage.data_dir import DataDir
+from kvd.replica.storage.salvage import read_intact_data
 from kvd.replica.storage.second_wal import reject_stale_wal
 from kvd.replica.storage.tail import WalPosition
 from tests.replica.storage.backup_helpers import run
@@ -149,6 +150,20 @@ def test_copy_is_rejected_after_the_wal_has_moved_back(member):
     member.use("").assert_starts_without_a_warning()
     shutil.rmtree(member.inner)
     member.use(member.outer).assert_wal_is_stale()
+
+
+def salvage_report(member):
+    contents, _ = run(read_intact_data(member.disk, member.settings, skip_lost=False))
+    contents.close()
+    return "\n".join(contents.notes)
+
+
+def test_salvage_reports_that_a_stale_copy_may_lack_entries(member, tmp_path):
+    former = shutil.copytree(member.inner.rename(member.outer), tmp_path / "former")
+    member.open().save(state(commit=9), entries(7, 9))
+    member.close()
+    assert salvage_report(member) == "no log entries were left out"
+    assert "no log entries were left out" not in salvage_report(member.use(former))
 
 
 def test_new_member_does_not_inherit_the_position_of_a_deleted_one(member):
