@@ -69,7 +69,8 @@ def _is_same_directory(disk: Disk, data: DataDir) -> bool:
     """Recognize a symbolic link or a bind mount by the lock file of ``wal-dir``."""
     lock, twin = f"{data.wal_dir}/lock", f"{data.default_wal_dir}/lock"
     if not (disk.exists(lock) and disk.exists(twin)):
-        return False
+        # A backup takes no lock, and the member may follow the link without wal-dir.
+        return disk.file_id(data.wal_dir) == disk.file_id(data.default_wal_dir)
     return disk.file_id(lock) == disk.file_id(twin)
 
 

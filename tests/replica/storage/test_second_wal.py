@@ -98,6 +98,11 @@ def test_link_from_member_wal_is_the_same_wal(member):
     member.assert_starts_without_a_warning()
 
 
+def test_backup_accepts_the_target_of_a_link_that_the_member_follows(member):
+    member.inner.symlink_to(member.inner.rename(member.outer))
+    assert member.read_for_a_backup().last_index == 6
+
+
 def test_link_to_member_wal_is_the_same_wal(member):
     member.outer.symlink_to(member.inner)
     member.assert_starts_without_a_warning()
