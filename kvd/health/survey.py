@@ -110,7 +110,8 @@ class _Evidence:
 
     def observe(self, member: Member) -> Observation:
         """Judge a member by its own response, or else by its peers' connections."""
-        if seen := self._response_of(member):
+        seen = self._response_of(member)
+        if seen and not self._fails_at_given_url(seen):
             return seen
         reasons = [*self.failures(member).values()]
         if member.has_started and not self._is_addressable(member):
@@ -126,6 +127,14 @@ class _Evidence:
                     else f"the /metrics of {name} are unavailable"
                 )
         return unreachable_observation(member, reasons, at_seconds=0.0)
+
+    def _fails_at_given_url(self, seen: Observation) -> bool:
+        """Return whether the user listed a member's own URL, but only others work."""
+        own = self._own_urls(seen.member)
+        return not is_among(seen.endpoint, own) and any(
+            is_among(url, own) and not self._responses[url].is_reachable
+            for url in self._given
+        )
 
     def responders(self) -> list[Observation]:
         """Return one response for each member that has responded."""

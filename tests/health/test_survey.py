@@ -60,6 +60,16 @@ CASES = {
     ),
     "firewall": ([A], {A: responder("a")}, "direct reported reported"),
     "given URLs fail": ([A, B, C], {A: responder("a")}, "direct down down"),
+    "given URL fails, but a tunnel works": (
+        [PORT_1, C],
+        {A: responder("a"), B: responder("b"), PORT_1: responder("c")},
+        "direct direct down",
+    ),
+    "one spelling works": (
+        [A, "https://a:2379"],
+        {A: responder("a")},
+        "direct reported reported",
+    ),
     "other spelling": (
         [A, "http://B:2379"],
         {A: responder("a")},
