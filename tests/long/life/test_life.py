@@ -161,10 +161,10 @@ class Site:
             assert not any(self._try_on_members(request)), request
 
 
-def start_one_member(site, options, backup):
+def start_one_member(site, options, backup, define_probe):
     site.configure(options)
     site.members[0].do(START)
-    site.workstation.do(backup)
+    site.workstation.follow([backup, define_probe])
     site.reconnect()
 
 
@@ -203,7 +203,13 @@ def require_certificates(site, issue, options, check):
     site.workstation.do(issue)
     site.reconnect("certificates/ca.pem", WEB)
     site.configure(options)
-    site.restart()
+    missed, *others = site.members
+    site.restart(*others)
+    report = run(site.workstation, "probe 'https://10.10.0.[1-3]:2379/version'")
+    assert report.split()[1::2] == ["OPEN", "rejected", "rejected"]
+    report = run(site.workstation, "probe --cert missing.pem https://10.10.0.1:2379")
+    assert "rejected" not in report
+    site.restart(missed)
     site.workstation.do(check)
 
 
