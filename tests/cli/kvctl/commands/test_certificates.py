@@ -129,6 +129,8 @@ def test_truncated_record_of_certificates_fails_a_revocation(tmp_path):
         ("ca.pem ca.key server.pem peer.pem", "", "no ca.pem"),
         ("ca.pem", "--renew", "no ca.pem"),
         ("", "--renew --revoke anna --revoke ann", "no certificate of ann,"),
+        ("", "--client 'kvd peer'", "would pass for a member"),
+        ("", "--browser 'kvd peer'", "would pass for a member"),
     ],
 )
 def test_rejected_command_changes_no_certificate_file(
