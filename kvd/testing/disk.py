@@ -152,6 +152,8 @@ class SimulatedDisk:
             directory.change({name: None})
 
     def file_id(self, path: str) -> bytes:
+        if path in self._directories:
+            return b"%020d" % id(self._directories[path])
         return b"%020d" % id(self._find_inode(path))
 
     def exists(self, path: str) -> bool:

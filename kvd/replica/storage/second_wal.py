@@ -66,12 +66,8 @@ def _segment_names(disk: Disk, data: DataDir) -> list[str]:
 
 
 def _is_same_directory(disk: Disk, data: DataDir) -> bool:
-    """Recognize a symbolic link or a bind mount by the lock file of ``wal-dir``."""
-    lock, twin = f"{data.wal_dir}/lock", f"{data.default_wal_dir}/lock"
-    if not (disk.exists(lock) and disk.exists(twin)):
-        # A backup takes no lock, and the member may follow the link without wal-dir.
-        return disk.file_id(data.wal_dir) == disk.file_id(data.default_wal_dir)
-    return disk.file_id(lock) == disk.file_id(twin)
+    """Return whether a symbolic link or a bind mount joins the two directories."""
+    return disk.file_id(data.wal_dir) == disk.file_id(data.default_wal_dir)
 
 
 def _is_obsolete(

@@ -74,7 +74,6 @@ def member(tmp_path):
 
 
 def test_copied_wal_is_rejected_until_the_leftover_is_removed(member):
-    (member.inner / "lock").touch()
     shutil.copytree(member.inner, member.outer)
     member.assert_refuses_to_start()
     shutil.rmtree(member.inner)
