@@ -235,7 +235,8 @@ class Http2Connection:
 
     def resume(self) -> None:
         """Start the calls that were held until the port opened."""
-        self._scheduler.queue_task(self._start_held_streams, self._flow)
+        if not self._closing:
+            self._scheduler.queue_task(self._start_held_streams, self._flow)
 
     def _start_held_streams(self) -> None:
         if not self._closing:
