@@ -191,7 +191,7 @@ def test_advertised_peer_url_may_name_its_host_differently_than_initial_cluster(
     harness,
 ):
     harness.start(NAMED)
-    harness.run()
+    harness.run(8)  # It listens for peers first.
     harness.line(level="info", text="ready to serve")
     harness.stop()
 

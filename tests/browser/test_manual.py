@@ -28,7 +28,7 @@ FIRST_RESULTS = {
     "--name": "reference/configuration",
     "database space exceeded": "operations/troubleshooting",
     "too many requests": "operations/troubleshooting",
-    "WAL": "operations/tuning",
+    "WAL": "operations/changing-a-cluster",
     "fsync": "operations/tuning",
     "CPU": "operations/tuning",
     "Kubernetes": "operations/helm",

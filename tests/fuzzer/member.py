@@ -263,6 +263,7 @@ class Member:
             virtual_time=virtual_time, net=net, problems=self.problems, plan=None
         )
         host = Host(shared, 1, seed=0)
+        shared.hosts = [host]
         self.disk = host.disk
         config = Config(
             name=host.name,

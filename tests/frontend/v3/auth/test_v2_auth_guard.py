@@ -7,6 +7,7 @@ import pytest
 from twisted.internet.defer import fail, succeed
 from twisted.internet.task import Clock
 
+from kvd.config import Config
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3.auth.v2_auth_guard import V2_ROOT_REQUIRED, V2AuthGuard
 from kvd.frontend.v3.calls import READ_ONLY_TRAITS, Caller, Rpc, join_chunks
@@ -93,7 +94,7 @@ def test_streaming_methods_do_not_require_the_v2_root_user():
     """
     path = "/etcdserverpb.Lease/LeaseKeepAlive"
     rpc = Rpc(path, open_=lambda *_: None)
-    users = V2AuthGuard(None, None, None)
+    users = V2AuthGuard(SimpleNamespace(config=Config()), None, None)
     assert users.wrap_rpcs({path: rpc})[path] is rpc
 
 
