@@ -14,6 +14,7 @@ from kvd.replica.storage.contents import read_contents
 from kvd.replica.storage.data_dir import DataDir
 from kvd.replica.storage.salvage import read_intact_data
 from kvd.replica.storage.second_wal import reject_stale_wal
+from kvd.replica.storage.segments import segment_name
 from kvd.replica.storage.tail import WalPosition
 from tests.replica.storage.backup_helpers import run
 from tests.replica.storage.fakes import WAL, StorageFixture, entries, meta_at, state
@@ -232,7 +233,28 @@ def test_backup_reports_a_member_directory_that_cannot_be_listed():
 
 def test_wal_that_ends_exactly_at_the_recorded_position_is_not_stale(member):
     data = DataDir(member.disk, member.settings)
-    replay = SimpleNamespace(segments=[SimpleNamespace(sequence=2)], size=100)
+    replay = SimpleNamespace(
+        segments=[SimpleNamespace(sequence=2)], size=100, torn_at=-1
+    )
     reject_stale_wal(data, replay, WalPosition(2, 100))
     with pytest.raises(StorageError, match="is older than"):
         reject_stale_wal(data, replay, WalPosition(2, 101))
+
+
+def test_corrupt_empty_record_of_the_last_start_does_not_make_the_wal_stale():
+    machine = StorageFixture(wal_dir="/wal").open()
+    machine.save(state(commit=6), entries(1, 6))
+    machine.reopen()
+    machine.bytes_of(f"/wal/{segment_name(0, 1)}")[-1] ^= 1
+    for _ in range(2):
+        assert len(machine.reopen().recovered.entries) == 6
+
+
+def test_copy_that_ends_with_a_torn_record_is_still_rejected(member, tmp_path):
+    member.inner.rename(member.outer)
+    with next(member.outer.glob("*.wal")).open("ab") as segment:
+        segment.write(b"torn")
+    faster = shutil.copytree(member.outer, tmp_path / "faster")
+    member.use(faster).open().close()
+    assert "torn" in member.recovered.notes[0]
+    member.use(member.outer).assert_wal_is_stale()
