@@ -94,16 +94,13 @@ def _is_obsolete(
 
 def record_wal_position(disk: Disk, data: DataDir, position: WalPosition) -> None:
     """
-    Record the WAL's durable end in the data directory, if the WAL is stored elsewhere.
+    Record in the data directory that the WAL is durable up to ``position``.
 
-    Each start appends a record first, so all earlier copies end before that position.
+    Each start appends a record first, so all earlier copies end before its position.
+    A clean stop records the last write, which a copy of the running member may lack.
     """
-    is_inside = data.wal_dir == data.default_wal_dir and (
-        disk.file_system_id(data.wal_dir) == disk.file_system_id(data.member_dir)
-    )
     before = recorded_wal_position(disk, data)
-    # After the WAL has moved back, the former wal-dir may still have a copy.
-    if is_inside and before == START:
+    if position <= before:
         return
     try:
         disk.create(_marker_path(data, position)).close()

@@ -147,8 +147,11 @@ def test_startup_fsyncs_the_directories_and_the_last_segment():
         ("sync_directory", SNAP),
         ("sync_directory", WAL),
     ]
-    assert synced[4:-1] == [("sync", path), ("append", path), ("sync", path)]
-    assert synced[-1] == ("create", f"{WAL}/{0:016x}-{187:016x}.seal.tmp")
+    assert synced[4:7] == [("sync", path), ("append", path), ("sync", path)]
+    assert synced[7] == ("create", f"{WAL}/{0:016x}-{187:016x}.seal.tmp")
+    end = len(machine.bytes_of(path))
+    assert synced[8] == ("create", f"{MEMBER}/{0:016x}-{end:016x}.seal.tmp")
+    assert synced[-1] == ("sync_directory", MEMBER)
 
 
 # -- A crash at any step of a snapshot installation is safe ----------------------------

@@ -181,12 +181,34 @@ def test_new_member_does_not_inherit_the_position_of_a_deleted_one(member):
     assert member.recovered.entries == ()
 
 
+@pytest.mark.parametrize("has_wal_dir", [False, True])
+def test_copy_of_a_running_member_is_rejected_if_it_lacks_writes(
+    member, tmp_path, has_wal_dir
+):
+    current = member.inner.rename(member.outer) if has_wal_dir else member.inner
+    member.use(current).open()
+    faster = shutil.copytree(current, tmp_path / "faster")
+    member.save(state(commit=9), entries(7, 9))
+    member.close()
+    current.rename(tmp_path / "retired")
+    member.use(faster).assert_wal_is_stale()
+
+
+def test_copy_of_a_running_member_is_accepted_if_it_has_all_writes(member, tmp_path):
+    member.inner.rename(member.outer)
+    member.open().save(state(commit=9), entries(7, 9))
+    faster = shutil.copytree(member.outer, tmp_path / "faster")
+    member.close()
+    member.use(faster).open().close()
+    assert len(member.recovered.entries) == 9
+
+
 def test_copy_under_a_mount_point_is_rejected():
+    """A bind mount can be from the data directory's own file system."""
     machine = StorageFixture().open()
     machine.save(state(commit=6), entries(1, 6))
     machine.close()
     underneath = copy.deepcopy(machine.disk.directories[WAL])
-    machine.disk.file_system_id = lambda path: int(path == WAL)
     machine.open().close()
     machine.disk.directories[WAL] = underneath
     with pytest.raises(StorageError, match="is older than"):
