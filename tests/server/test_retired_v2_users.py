@@ -106,3 +106,19 @@ def test_v3_applications_need_no_v2_password_without_the_v2_api(cluster, auth):
         "election/campaign": {"name": b"election", "lease": 7},
     }.items():
         cluster.result_of(cluster.v3_client(member, auth=auth).call(method, message))
+
+
+@pytest.mark.parametrize("enable_v2", [False, True])
+def test_snapshot_needs_the_v2_root_while_only_v2_has_authentication(
+    cluster, enable_v2
+):
+    """A snapshot has the password hashes of v3 users, even if they are not in use."""
+    member, path = cluster.follower(), "/v3/maintenance/snapshot"
+    assert '"blob"' in request(cluster, member, "POST", path)[1]
+    enable_v2_auth(cluster)
+    cluster.reconfigure(member, enable_v2=enable_v2)
+    for auth in (None, V3_ROOT):
+        _, body = request(cluster, member, "POST", path, auth)
+        assert "only a v2 root" in body
+        assert '"blob"' not in body
+    assert '"blob"' in request(cluster, member, "POST", path, V2_ROOT)[1]

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.source_only("uses a fake node")
 
 ROOT = b"Basic " + b64encode(b"root:pw")
 PUT = "/etcdserverpb.KV/Put"
+SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 
 
@@ -62,7 +63,7 @@ def test_only_v2_root_may_write_while_only_v2_auth_is_enabled():
     guarded = GuardedMethods()
     for path in METHODS.keys() - {AUTHENTICATE}:
         changes = not METHODS[path].traits & READ_ONLY_TRAITS
-        assert is_denied(guarded.fetch(path)) == changes
+        assert is_denied(guarded.fetch(path)) == (changes or path == SNAPSHOT)
         assert guarded.fetch(path, authorization=ROOT) == path.encode()
         assert guarded.fetch(path, token=ROOT) == path.encode()
     assert V2_ROOT_REQUIRED.status == Status.PERMISSION_DENIED
@@ -88,14 +89,14 @@ def test_v3_requests_are_not_restricted_to_v2_root_while_v2_auth_is_disabled(v3)
         assert guarded.fetch(path) == path.encode()
 
 
-def test_streaming_methods_do_not_require_the_v2_root_user():
+def test_lease_keep_alive_does_not_require_the_v2_root_user():
     """
     If clients could not keep their leases alive, the attached keys would be deleted.
     """
     path = "/etcdserverpb.Lease/LeaseKeepAlive"
     rpc = Rpc(path, open_=lambda *_: None)
     users = V2AuthGuard(SimpleNamespace(config=Config()), None, None)
-    assert users.wrap_rpcs({path: rpc})[path] is rpc
+    assert users.wrap_rpcs(GuardedMethods().rpcs | {path: rpc})[path] is rpc
 
 
 def test_v2_root_can_authenticate_and_use_the_token():
