@@ -172,7 +172,13 @@ class BlockingGatewayClient:
             return {
                 "responses": (_parse_response(line, 200) for line in response.lines)
             }
-        return _parse_response(response.body, response.status)
+        result = _parse_response(response.body, response.status)
+        # etcd omits the header from some maintenance responses.
+        if "header" not in result and not method.startswith("maintenance/"):
+            raise InvalidResponse(
+                "the response is not from the v3 API; check the host and the port"
+            )
+        return result
 
     def authenticate(self) -> None:
         """

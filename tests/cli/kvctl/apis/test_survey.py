@@ -24,11 +24,12 @@ M1, M2, M3, PROXY = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3, 9))
 LOCAL = "http://127.0.0.1:2379"
 V3_LIST = "/v3/cluster/member/list"
 LIST = {
+    "header": {},
     "members": [
         {"id": "a1", "name": "m1", "peerURLs": ["http://p1"], "clientURLs": [M1]},
         {"id": "a2", "name": "m2", "peerURLs": ["http://p2"], "clientURLs": [M2]},
         {"id": "a3", "name": "", "peerURLs": ["http://p3"], "clientURLs": []},
-    ]
+    ],
 }
 
 
@@ -65,7 +66,9 @@ def test_querying_all_members_works_without_the_v2_api():
     listed = {"ID": str(0xA1), "name": "m1", "clientURLs": [M1]}
     responses = member_responses(M1, "a1") | {
         (M1, "/v2/members"): json_response(b"404 page not found", 404),
-        (M1, "/v3/cluster/member/list"): json_response({"members": [listed]}),
+        (M1, "/v3/cluster/member/list"): json_response(
+            {"header": {}, "members": [listed]}
+        ),
         (M1, "/v3/maintenance/status"): json_response(
             {"header": {"cluster_id": "255"}}
         ),
@@ -96,7 +99,8 @@ def test_v3_member_list_is_preferred_over_v2_because_it_identifies_learners():
     responses = member_responses(M1, "a1") | member_responses(M2, "a2")
     assert {item.member.learner for item in observe(responses, M1)} == {None}
     listed = {
-        "members": [{"ID": "161", "isLearner": True}, {"ID": "162"}, {"ID": "163"}]
+        "header": {},
+        "members": [{"ID": "161", "isLearner": True}, {"ID": "162"}, {"ID": "163"}],
     }
     rejected = json_response(
         {"error": "etcdserver: rpc not supported for learner"}, 400

@@ -15,7 +15,7 @@ REFUSED = EndpointFailed(A1, "connection refused")
 
 def advertising(**urls):
     members = [{"id": id_, "name": id_, "clientURLs": urls[id_]} for id_ in urls]
-    return {LIST: json_response({"members": members})}
+    return {LIST: json_response({"header": {}, "members": members})}
 
 
 def serving(url, *metrics, healthy=True):
@@ -94,7 +94,7 @@ def test_unreachable_members_and_members_without_client_urls_are_reported():
     members = [{"id": "a", "name": "a", "clientURLs": [A1, "::"]}, {"id": "c"}]
     status, lines = check(
         {
-            LIST: json_response({"members": members}),
+            LIST: json_response({"header": {}, "members": members}),
             (A1, "/health"): json_response(b"?"),
         }
     )

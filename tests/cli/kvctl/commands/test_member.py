@@ -14,7 +14,8 @@ ONE = {
     "clientURLs": ["http://a:3"],
 }
 NEW = {"ID": "178", "peerURLs": ["http://b:1"]}
-BOTH = {"members": [ONE, NEW]}
+OK = {"header": {}}
+BOTH = OK | {"members": [ONE, NEW]}
 V2_NEW = {"id": "b2", "name": "", "peerURLs": ["http://b:1"]}
 V2_LIST = {"members": [V2_NEW]}
 NOT_SERVED = (404, b"404 page not found")
@@ -37,7 +38,7 @@ def test_member_list_shows_leader_and_unstarted_members():
 
 
 def test_member_list_prints_the_members_but_exits_nonzero_if_there_is_no_leader():
-    result = run("member list", BOTH, {})
+    result = run("member list", BOTH, OK)
     assert (result.status, result.out) == (1, LISTED.format("false"))
     assert result.err.endswith("no leader\n")
 
@@ -50,7 +51,7 @@ def test_member_command_reports_the_404_if_neither_api_is_served(line):
 
 def test_member_list_logs_in_only_if_the_server_requires_it():
     context = make_context(
-        "member list", NO_USER, {"token": "t"}, BOTH, {"leader": "1"}
+        "member list", NO_USER, OK | {"token": "t"}, BOTH, {"leader": "1"}
     )
     context.transport.auth = "ann", "sesame"
     assert run_command(context).status == 0
@@ -118,7 +119,7 @@ def test_member_add_prints_an_initial_cluster_with_every_member_and_peer_url():
 
 
 def test_member_add_prints_startup_environment():
-    result = run("member add two http://b:1", {"member": NEW}, BOTH)
+    result = run("member add two http://b:1", OK | {"member": NEW}, BOTH)
     first, empty, *environ = result.out.splitlines()
     assert (result.status, first) == (0, "Added member named two with ID b2 to cluster")
     assert (empty, environ[0]) == ("", 'ETCD_NAME="two"')
@@ -129,7 +130,9 @@ def test_member_add_prints_startup_environment():
 
 
 def test_member_add_reports_success_even_if_listing_fails():
-    result = run("member add two http://b:1", {"member": NEW}, NOT_SERVED, NOT_SERVED)
+    result = run(
+        "member add two http://b:1", OK | {"member": NEW}, NOT_SERVED, NOT_SERVED
+    )
     assert result.status == 1
     assert result.out == "Added member named two with ID b2 to cluster\n"
 
@@ -166,17 +169,17 @@ def test_member_add_prints_the_v2_api_error_if_the_v3_gateway_is_disabled():
 
 @pytest.mark.parametrize("given", ["a1", "0A1", "one"])
 def test_member_update_and_remove_accept_an_id_or_a_name(given):
-    result = run(f"member update {given} http://b:2,http://b:1", BOTH, {})
+    result = run(f"member update {given} http://b:2,http://b:1", BOTH, OK)
     assert result.out == "Updated member with ID a1 in cluster\n"
     assert result.sent[1][2] == '{"ID":"161","peerURLs":["http://b:1","http://b:2"]}'
-    result = run(f"member remove {given}", BOTH, {})
+    result = run(f"member remove {given}", BOTH, OK)
     assert result.out == "Removed member a1 from cluster\n"
     assert result.sent[1][1:] == ("/v3/cluster/member/remove", '{"ID":"161"}')
 
 
 def test_member_argument_is_matched_against_ids_before_names():
-    listed = {"members": [{**ONE, "name": "b2"}, NEW]}
-    assert run("member remove b2", listed, {}).sent[1][2] == '{"ID":"178"}'
+    listed = OK | {"members": [{**ONE, "name": "b2"}, NEW]}
+    assert run("member remove b2", listed, OK).sent[1][2] == '{"ID":"178"}'
 
 
 @pytest.mark.parametrize(
@@ -189,7 +192,7 @@ def test_member_argument_is_matched_against_ids_before_names():
 )
 def test_member_remove_rejects_an_ambiguous_or_unknown_name(given, message):
     result = run(
-        f"member remove {given}", {"members": [ONE, NEW, {**ONE, "ID": "195"}]}
+        f"member remove {given}", OK | {"members": [ONE, NEW, {**ONE, "ID": "195"}]}
     )
     assert (result.status, result.err) == (1, f"{message}\n")
 

@@ -79,9 +79,7 @@ def _find_problem(cluster: Cluster) -> str:
     """
     gateway = BlockingGatewayClient(cluster, cluster.transport.auth, cluster.deadline())
     try:
-        response = gateway.request("kv/range", {"key": b"health"}, reads=True)
-        if "header" not in response:
-            return "the response is not from the v3 API; check the host and the port"
+        gateway.request("kv/range", {"key": b"health"}, reads=True)
     except ErrorResponse as error:
         # Permissions are checked only after the quorum has confirmed the read.
         if "permission denied" not in str(error):

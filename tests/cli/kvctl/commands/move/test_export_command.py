@@ -50,7 +50,7 @@ def test_prefix_with_a_slash_reads_only_paths_that_a_wildcard_grants(tree, flags
 
 
 def test_export_warns_about_keys_of_the_other_api(tree):
-    result = tree.run("export -", other_api={"count": "3"})
+    result = tree.run("export -", other_api={"header": {}, "count": "3"})
     assert result.err.startswith("kvctl: 3 keys of the v3 API were not exported")
 
 
