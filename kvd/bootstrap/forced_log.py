@@ -8,7 +8,7 @@ without a vote, because no other voter remains.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
 import attrs
@@ -204,13 +204,8 @@ def committed_removals(
     entries: Iterable[Entry], *, commit: int
 ) -> tuple[tuple[int, int], ...]:
     """Return the log index and member ID of each committed member removal."""
-    found = []
-    for index, _, kind, data in entries:
-        if kind is EntryKind.CHANGE and index <= commit:
-            change = decode_config_change(data)
-            if change.kind is ConfigChangeKind.REMOVE:
-                found.append((index, change.member_id))
-    return tuple(found)
+    removals = _committed_changes(entries, ConfigChangeKind.REMOVE, commit)
+    return tuple((index, change.member_id) for index, change in removals)
 
 
 def committed_url_updates(
@@ -218,11 +213,18 @@ def committed_url_updates(
 ) -> tuple[tuple[int, MemberRecord], ...]:
     """Return the log index and the new record of each committed ``member update``."""
     found = []
+    for index, change in _committed_changes(entries, ConfigChangeKind.UPDATE, commit):
+        _, update = split_request_id_from_change(change)
+        with suppress(RequestError):  # Applying it has no effect either.
+            found.append((index, decode_record(update.context)))
+    return tuple(found)
+
+
+def _committed_changes(
+    entries: Iterable[Entry], wanted: ConfigChangeKind, commit: int
+) -> Iterator[tuple[int, ConfigChange]]:
     for index, _, kind, data in entries:
         if kind is EntryKind.CHANGE and index <= commit:
             change = decode_config_change(data)
-            if change.kind is ConfigChangeKind.UPDATE:
-                _, change = split_request_id_from_change(change)
-                with suppress(RequestError):  # Applying it has no effect either.
-                    found.append((index, decode_record(change.context)))
-    return tuple(found)
+            if change.kind is wanted:
+                yield index, change

@@ -41,6 +41,7 @@ from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.storage.contents import DataDirContents, read_contents
 from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
 from kvd.store.mvcc.intervals import EVERYTHING
+from kvd.store.state_machine import run_to_completion
 
 _SAVED: Final = b"kvd-backup "
 _HEADER: Final = re.compile(rb"kvd-backup 1 (\d{1,20}) \w{8}\n")
@@ -189,13 +190,8 @@ def _read_directory(source: Source) -> DataDirContents:
         data_dir=os.path.abspath(source.location),
         wal_dir=source.wal_dir and os.path.abspath(source.wal_dir),
     )
-    steps = read_contents(RealDisk(), settings, pause=time.sleep)
     try:
-        while True:
-            next(steps)
-    except StopIteration as end:
-        contents: DataDirContents = end.value
-        return contents
+        return run_to_completion(read_contents(RealDisk(), settings, pause=time.sleep))
     except StorageError as error:
         if error.path == f"{settings.data_dir}/member/wal":
             advice = "pass a separate WAL directory with --backup-wal-dir"
