@@ -227,6 +227,8 @@ def withdraw_access(site, revoke, _hang_up, check):
         site.expect_withdrawal(f"{certificate(name)} https://HOST:2379/version")
     site.workstation.do(revoke)
     site.reload("certificates", ["crl.pem"])
+    site.workstation.do(check)  # New connections are rejected without a restart.
+    site.restart()
     site.workstation.do(check)
 
 
