@@ -19,7 +19,7 @@ esac
 root=$PWD/build/debian
 opt=$root/opt/kvd
 rm -rf "$root"
-mkdir -p "$root"/{DEBIAN,etc/{kvd,logrotate.d},usr/bin,usr/lib/systemd/system,usr/share/{doc/kvd,man/man8,bash-completion/completions}}
+mkdir -p "$root"/{DEBIAN,etc/{kvd,logrotate.d},usr/bin,usr/lib/systemd/system,usr/share/{kvd,doc/kvd,man/man8,bash-completion/completions}}
 
 "$interpreter" -m venv --without-pip "$opt"
 "$python" -m pip freeze --exclude txkvd > "$root/pins"
@@ -52,10 +52,12 @@ cp -r LICENSE README.rst NEWS.rst SECURITY.rst docs conf "$root/usr/share/doc/kv
 cat deploy/debian/copyright LICENSE > "$root/usr/share/doc/kvd/copyright"
 cp --parents deploy/{alerts.yml,dashboard.json} "$root/usr/share/doc/kvd/"
 rm -rf "$root/usr/share/doc/kvd/docs/_build"
-cp deploy/debian/kvd.yml "$root/etc/kvd/"
+# postinst copies this file to /etc/kvd. As a conffile, any change to it would make dpkg
+# offer to replace the operator's version, and wait for a response while the member is down.
+cp deploy/debian/kvd.yml "$root/usr/share/kvd/"
 cp deploy/debian/logrotate "$root/etc/logrotate.d/kvd"
 cp deploy/debian/{postinst,prerm,postrm} "$root/DEBIAN/"
-printf '%s\n' /etc/kvd/kvd.yml /etc/logrotate.d/kvd > "$root/DEBIAN/conffiles"
+echo /etc/logrotate.d/kvd > "$root/DEBIAN/conffiles"
 
 # Each Debian release has its own Python, so a newer release gets a higher version.
 version=$(basename "$wheel" | cut -d- -f2)~$(. /etc/os-release && echo "$ID${VERSION_ID-}")

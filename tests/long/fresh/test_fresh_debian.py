@@ -22,7 +22,7 @@ import pytest
 
 from tests.long.fresh.machines import Machines
 from tests.long.fresh.runbook import follow_runbook
-from tests.support import polling
+from tests.support import polling, releases
 from tests.support.docs_runner import PORTS, DocsRunner
 from tests.support.pages import ROOT, Commands, Line, steps
 from tests.support.polling import until
@@ -214,6 +214,7 @@ def test_install_guide_works_as_root(newcomer, root):
     assert reader.stop() == [0]
     reader.type([Line("apt-get purge -y kvd", "...\n")])
     assert not (root / "opt/kvd").exists()
+    assert not configuration.exists()
     for left in ("var/lib/kvd/data/member", "etc/kvd/certificates/server.key"):
         assert (root / left).exists(), left
 
@@ -276,6 +277,75 @@ def test_timer_backs_up_a_moved_data_directory_and_the_guide_restores_it(
     )
     host.follow([locate, aside, use_nightly, restore])
     host.type([Line("kvctl get place --print-value-only", "new\n")])
+
+
+@pytest.fixture
+def earlier_package(newcomer):
+    """
+    Build the package of 27.2.2 with that release's scripts, but without native code.
+
+    This must happen before the machines boot, because they have no Internet.
+    """
+    commit = releases.RELEASES["27.2.2"].commit
+    newcomer("root").type(
+        [
+            Line(f"mkdir ~/earlier && git archive {commit} | tar -x -C ~/earlier"),
+            Line("cd ~/earlier && make .venv/server.stamp", "...\n"),
+            Line(".venv/bin/python -m pip wheel -q --no-deps -w wheel .", "...\n"),
+            Line("bash tools/debian.sh .venv/bin/python wheel/*.whl", "...\n"),
+        ]
+    )
+    return "/root/earlier/dist/kvd_27.2.2~*.deb"
+
+
+def test_upgrade_keeps_a_changed_data_dir_and_its_drop_in(
+    earlier_package, newcomer, machines
+):
+    """dpkg must not ask about the edited file, because the member is down meanwhile."""
+    config, drop_ins = "/etc/kvd/kvd.yml", "/etc/systemd/system/kvd.service.d"
+    drop_in = r"[Service]\nReadWritePaths=/data/etcd-1\n"
+
+    def install(package):
+        return Line(f"apt-get install -y --allow-downgrades {package}", "...\n")
+
+    def serves(value):
+        return [
+            Line(f"cmp edited.yml {config}"),
+            Line("test $(systemctl is-active kvd) != inactive"),
+            Line("systemctl start kvd"),
+            Line("kvctl get place --print-value-only", f"{value}\n"),
+        ]
+
+    newcomer("root", machines.enter(1)).type(
+        [
+            Line("rm -rf /var/lib/kvd"),
+            install(earlier_package),
+            Line("systemctl start kvd"),
+            Line("kvctl put place old", "OK\n"),
+            Line("systemctl stop kvd"),
+            Line("install -d -o kvd -g kvd -m 700 /data/etcd-1"),
+            Line("cp -aT /var/lib/kvd/data /data/etcd-1"),
+            Line(f"sed -i 's,^data-dir:.*,data-dir: /data/etcd-1,' {config}"),
+            Line(f"cp {config} edited.yml"),
+            Line(f"mkdir {drop_ins} && printf '{drop_in}' > {drop_ins}/data.conf"),
+            Line("systemctl daemon-reload && systemctl start kvd"),
+            Line("kvctl put place moved", "OK\n"),
+            Line("systemctl start kvd-backup"),
+            install("./dist/kvd_*.deb"),
+            *serves("moved"),
+            Line("kvctl put place upgraded", "OK\n"),
+            Line("systemctl start kvd-backup"),
+            Line(
+                "kvctl backup verify $(ls -d /var/lib/kvd-backups/*Z | tail -n 1)",
+                "...\n.../data/etcd-1...\n...\n",
+            ),
+            install(earlier_package),
+            *serves("upgraded"),
+            Line("kvctl put place downgraded", "OK\n"),
+            install("./dist/kvd_*.deb"),
+            *serves("downgraded"),
+        ]
+    )
 
 
 def test_package_downgrade_restores_the_previous_version(newcomer, machines):
