@@ -11,7 +11,7 @@ import pytest
 from kvd.base.disk import RealDisk
 from kvd.errors import CorruptionError, StorageError
 from kvd.replica.storage.contents import read_contents
-from kvd.replica.storage.data_dir import DataDir
+from kvd.replica.storage.data_dir import DataDir, Identity
 from kvd.replica.storage.salvage import read_intact_data
 from kvd.replica.storage.second_wal import reject_stale_wal
 from kvd.replica.storage.segments import segment_name
@@ -201,6 +201,22 @@ def test_copy_of_a_running_member_is_accepted_if_it_has_all_writes(member, tmp_p
     member.close()
     member.use(faster).open().close()
     assert len(member.recovered.entries) == 9
+
+
+def test_stop_does_not_mark_a_data_directory_that_replaced_its_own(member, tmp_path):
+    """An operator moves a restored directory into place, and then restarts kvd."""
+    restored = StorageFixture(RealDisk())
+    restored.settings = attrs.evolve(restored.settings, data_dir=str(tmp_path / "new"))
+    restored.recover()
+    restored.do(restored.persistence.initialize(Identity(1, 2)))
+    restored.save(state(commit=2), entries(1, 2))
+    restored.close()
+    member.use("").open()
+    (tmp_path / "data").rename(tmp_path / "old")
+    (tmp_path / "new").rename(tmp_path / "data")
+    member.close()
+    member.open().close()
+    assert len(member.recovered.entries) == 2
 
 
 def test_copy_under_a_mount_point_is_rejected():
