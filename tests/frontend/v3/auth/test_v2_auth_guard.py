@@ -2,9 +2,10 @@
 
 from base64 import b64encode
 from types import SimpleNamespace
+from unittest.mock import Mock, call
 
 import pytest
-from twisted.internet.defer import fail, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
 from kvd.config import Config
@@ -31,12 +32,12 @@ class GuardedMethods:
     def __init__(self, *, v2=True, v3=False, authenticate_root=None):
         self.machine = SimpleNamespace(accounts=SimpleNamespace(enabled=v3), revision=7)
         member = SimpleNamespace(member_id=1, cluster_id=2, term=3)
-        users = V2AuthGuard(
+        self.guard = V2AuthGuard(
             service_context(member, self.machine, Clock()),
             SimpleNamespace(enabled=v2),
             authenticate_root or (lambda proof, _: "root" if proof == ROOT else None),
         )
-        self.rpcs = users.wrap_rpcs(
+        self.rpcs = self.guard.wrap_rpcs(
             {
                 path: Rpc(path, unary=lambda _, __, path=path: path.encode())
                 for path in METHODS
@@ -124,3 +125,59 @@ def test_v3_write_waits_for_the_result_of_the_v2_root_password_check():
     busy = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
     response = GuardedMethods(authenticate_root=lambda *_: fail(busy)).fetch(PUT)
     assert response.rejection == translate_error(busy)
+
+
+class SnapshotCall:
+    """An audited snapshot request that waits for its password check."""
+
+    def __init__(self):
+        self.password_check = Deferred()
+        self.handler, self.outlet, self.audit_record = Mock(), Mock(), Mock()
+        guard = GuardedMethods(authenticate_root=lambda *_: self.password_check).guard
+        rpc = Rpc(SNAPSHOT, open_=lambda *_: self.handler)
+        caller = Caller()
+        caller.audit_record = self.audit_record
+        guarded = guard.wrap_rpcs({SNAPSHOT: rpc})[SNAPSHOT]
+        self.stream = guarded.open(caller, self.outlet)
+        self.stream.on_request(pb.SnapshotRequest())
+
+
+def test_snapshot_is_served_only_after_the_password_check():
+    snapshot = SnapshotCall()
+    assert not snapshot.handler.mock_calls
+    snapshot.password_check.callback(SimpleNamespace(user="ann"))
+    snapshot.stream.on_half_close()
+    snapshot.stream.resume()
+    assert snapshot.audit_record.user == "ann"
+    assert snapshot.handler.mock_calls == [
+        call.on_request(pb.SnapshotRequest()),
+        call.on_half_close(),
+        call.resume(),
+    ]
+
+
+def test_denied_snapshot_is_audited():
+    snapshot = SnapshotCall()
+    snapshot.password_check.callback(None)
+    assert snapshot.handler.mock_calls == [call.stop()]
+    assert snapshot.outlet.mock_calls == [call.end(V2_ROOT_REQUIRED)]
+    assert snapshot.audit_record.mock_calls == [
+        call.record_denied(pb.SnapshotRequest(), V2_ROOT_REQUIRED)
+    ]
+
+
+def test_snapshot_whose_password_check_is_overloaded_is_not_audited_as_denied():
+    snapshot = SnapshotCall()
+    error = Unavailable(UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False)
+    snapshot.password_check.errback(error)
+    assert snapshot.outlet.mock_calls == [call.end(translate_error(error))]
+    assert not snapshot.audit_record.mock_calls
+
+
+@pytest.mark.parametrize("root", [None, SimpleNamespace(user="root")])
+def test_snapshot_that_is_canceled_during_the_password_check_never_starts(root):
+    snapshot = SnapshotCall()
+    snapshot.stream.stop()
+    snapshot.password_check.callback(root)
+    assert snapshot.handler.mock_calls == [call.stop()]
+    assert not snapshot.outlet.mock_calls
