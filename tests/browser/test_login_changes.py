@@ -88,8 +88,30 @@ def test_denied_status_request_hides_all_data(page, status):
     expect(page.get_by_label("Value")).to_have_value("draft")
 
 
-def test_bad_gateway_keeps_the_view_and_the_draft(page):
-    page.route(STATUS, lambda route: route.fulfill(status=502))
+@pytest.mark.parametrize(
+    "response",
+    [
+        {"content_type": "text/html", "body": "<h1>Log in</h1>"},
+        {"json": {"error": "Log in"}},
+        {"status": 404},
+    ],
+    ids=["page", "json", "404"],
+)
+def test_sites_own_response_to_a_status_request_hides_all_data(page, response):
+    page.route(STATUS, lambda route: route.fulfill(**response))
+    expect(page.get_by_role("heading", name="Access denied")).to_be_visible()
+    expect_no_data(page)
+    page.unroute(STATUS)
+    expect(page.get_by_label("Value")).to_have_value("draft")
+
+
+@pytest.mark.parametrize(
+    "response",
+    [{"status": 502}, {"content_type": "application/json", "body": '{"index":'}],
+    ids=["bad gateway", "truncated"],
+)
+def test_outage_keeps_the_view_and_the_draft(page, response):
+    page.route(STATUS, lambda route: route.fulfill(**response))
     expect(page.locator(".freshness")).to_have_text("Disconnected")
     expect(page.get_by_role("tree")).to_contain_text("private")
     expect(page.get_by_label("Value")).to_have_value("draft")

@@ -38,6 +38,10 @@ export function forbidden(path) {
   return new ApiError(403, "forbidden", "Permission denied");
 }
 
+/** Return the error for a response that came from a site instead of its member. */
+export const intercepted = () =>
+  new ApiError(403, "rejected", "The site did not forward the request to the member.");
+
 /** Return whether repeating a request cannot help, as it was denied or is too large. */
 export const isFinal = (error) => [401, 403, 413].includes(error.status);
 
@@ -62,6 +66,10 @@ class Exchange {
   /** Whether the response is a redirect that the browser was told not to follow. */
   get isRedirect() {
     return this.#response.type === "opaqueredirect";
+  }
+
+  get isJson() {
+    return /^application\/json\b/i.test(this.headers.get("Content-Type") ?? "");
   }
 
   get headers() {
@@ -161,9 +169,11 @@ export async function requestPrivate(path, context, login) {
   // Following a redirect to a login page would fail in the same way as an outage.
   const init = { headers: basicAuthorization(login), redirect: "manual" };
   const response = await new Exchange(context).send(`api/${path}`, init);
-  if (response.ok) return response.json();
-  if (response.isRedirect) {
-    throw new ApiError(403, "rejected", "The site redirected the request.");
+  if (response.ok && response.isJson) return response.json();
+  // Without a login, a site may also serve its login page, or deny that the URL exists.
+  if (response.isRedirect || response.ok || response.status === 404) {
+    response.close();
+    throw intercepted();
   }
   const { code, error, message } = await response.errorBody();
   if (code === "sign-in") promptSignIn(error);

@@ -2,7 +2,7 @@
 
 import { clamp, memberTime, setClock } from "../lib/format.js";
 import { queryString } from "../lib/paths.js";
-import { isFinal, requestPrivate } from "./http.js";
+import { intercepted, isFinal, requestPrivate } from "./http.js";
 import { discardQueries, refreshQueries } from "./query.js";
 import { credentials, discardUserStates, loginOf, session } from "./session.js";
 
@@ -72,6 +72,7 @@ function checkOwner({ cluster_id: clusterId, login }) {
 async function requestSession(endpoint, source, context) {
   try {
     const response = await requestPrivate(endpoint, context);
+    if (response?.access === undefined) throw intercepted();
     deniedEndpoint = null;
     checkOwner(response);
     context.signal.throwIfAborted();
