@@ -117,6 +117,17 @@ def test_outage_keeps_the_view_and_the_draft(page, response):
     expect(page.get_by_label("Value")).to_have_value("draft")
 
 
+def test_page_enters_the_back_forward_cache_without_its_data(page):
+    page.route("**/api/*", lambda route: route.fulfill(status=502))
+    # Playwright disables the real cache.
+    page.evaluate(
+        "dispatchEvent(new PageTransitionEvent('pagehide', { persisted: true }))"
+    )
+    expect_no_data(page)
+    page.unroute("**/api/*")
+    expect(page.get_by_label("Value")).to_have_value("draft")
+
+
 def test_status_of_an_older_member_is_not_taken_for_another_login(page):
     status = page.evaluate("async () => (await fetch('api/status')).json()")
     del status["cluster_id"], status["login"]

@@ -56,6 +56,11 @@ function forgetSession({ except } = {}) {
   discardQueries((query) => query.source !== except);
 }
 
+// The user may be leaving to log out, and the next one can press the Back button.
+addEventListener("pagehide", ({ persisted }) => {
+  if (persisted) forgetSession();
+});
+
 /** Return whether an error of `meSource` comes from a guard in front of the member. */
 export const isGuardDenial = (error) => isFinal(error) && error.code !== "sign-in";
 
