@@ -60,6 +60,17 @@ def test_another_site_user_discards_the_data_and_the_draft(page, site):
     expect(page.locator("#keys .lines")).to_have_text("private")
 
 
+def test_next_site_user_does_not_inherit_an_entered_password(page, site):
+    log_in(page, site, "stranger")
+    page.get_by_label("User name").fill("root")
+    page.get_by_label("Password").fill("secret")
+    page.keyboard.press("Enter")
+    wait_for_status_polls(page, 2)
+    log_in(page, site, "anna")
+    expect(page.get_by_role("banner")).to_contain_text("anna")
+    assert "authorization" not in page.wait_for_event("request").headers
+
+
 def test_site_users_do_not_share_drafts_without_authentication(visit, tmp_path):
     with guarded_site(tmp_path, ui="edit") as site:
         put_v3(site, {"anna/key": "private"})

@@ -70,7 +70,9 @@ function checkOwner({ cluster_id: clusterId, login }) {
   if (clusterId === undefined) return;
   const owner = `${clusterId} ${login}`;
   dataOwner ??= owner;
-  if (owner !== dataOwner) forgetSession();
+  if (owner === dataOwner) return;
+  if (credentials.get()?.user !== login) credentials.clear();
+  forgetSession();
 }
 
 /** Request "me" or "status" for a source, and forget all data if that is denied. */
