@@ -56,6 +56,8 @@ def test_restore_saves_the_bytes_of_the_old_version(member, panel, open_versions
         ("\ufeff\na\r\nb\ré", "a\n"),
         ("", "\0\udcff"),
         ("\0\r\n\udcff" if api == "v3" else "\0\r\n", "text"),
+        ("long\r\n" * 3000, "text"),
+        ("\0" * 20_000, "text"),
     ):
         path = open_versions(api, old, current)
         click(panel, "Restore")

@@ -93,8 +93,10 @@ class HistoryWalk {
     const revision = oldest && oldest.index - 1;
     const { kv, index } = await readKey(this.#path, { revision }, context);
     if (!oldest) this.index = index;
-    if (kv)
-      return { index: kv.modified, version: kv.version, after: snapshotOf(kv.binary) };
+    if (kv) {
+      const after = snapshotOf(kv.binary, { withBytes: true });
+      return { index: kv.modified, version: kv.version, after };
+    }
     this.#deletions ??= await readDeletions(this.#path, this.#earlier.index, context);
     return {
       index: this.#deletions.findLast((deleted) => deleted <= (revision ?? index)),
@@ -152,6 +154,7 @@ export function useEntry(root, path) {
     root,
     path,
     after: root === "v2" ? entry.index - REPLAYED : entry.index,
+    withBytes: true,
     onChanges(changes) {
       visit.lastChange = changes.at(-1).index;
       if (root === "v3") return;

@@ -146,13 +146,13 @@ function kindOf({ action, prevNode }) {
   return prevNode ? "set" : "created";
 }
 
-function nodeSnapshot(node) {
+function nodeSnapshot(node, options) {
   if (node?.value == null) return undefined;
-  const snapshot = snapshotOf(binaryOf(node.value));
+  const snapshot = snapshotOf(binaryOf(node.value), options);
   return mayHaveLostBytes(node.value) ? { size: snapshot.size } : snapshot;
 }
 
-const toChange = (event) => ({
+const toChange = (event, withBytes) => ({
   root: "v2",
   path: event.node.key,
   index: event.node.modifiedIndex,
@@ -161,13 +161,13 @@ const toChange = (event) => ({
   dir: event.node.dir,
   ttl: event.node.ttl,
   before: nodeSnapshot(event.prevNode),
-  after: nodeSnapshot(event.node),
+  after: nodeSnapshot(event.node, { withBytes }),
 });
 
 /**
  * Yield the next update after the cursor, up to index `end`, and advance the cursor.
  */
-async function* replayOne(openWatch, cursor, end) {
+async function* replayOne(openWatch, cursor, end, withBytes) {
   try {
     const response = await openWatch({ waitIndex: cursor.after + 1 });
     if (response.headers.has("Kvd-Waiting")) {
@@ -175,7 +175,7 @@ async function* replayOne(openWatch, cursor, end) {
       cursor.after = end;
       return;
     }
-    const change = toChange(await response.json());
+    const change = toChange(await response.json(), withBytes);
     if (change.index <= end) yield { changes: [change] };
     cursor.after = Math.min(end, change.index);
   } catch (error) {
@@ -187,7 +187,7 @@ async function* replayOne(openWatch, cursor, end) {
   }
 }
 
-async function* watch({ path, recursive }, cursor, context) {
+async function* watch({ path, recursive, withBytes }, cursor, context) {
   const subtree = recursive && permittedSpelling(path, { recursive });
   const spelling = subtree || permittedSpelling(path);
   if (!spelling) throw forbidden(path);
@@ -198,10 +198,10 @@ async function* watch({ path, recursive }, cursor, context) {
   // A stream cannot start in the past, so earlier changes are fetched one by one.
   const stream = await openWatch({ stream: true });
   const start = indexOf(stream);
-  while (cursor.after < start) yield* replayOne(openWatch, cursor, start);
+  while (cursor.after < start) yield* replayOne(openWatch, cursor, start, withBytes);
   yield { isLive: true };
   for await (const event of stream.lines()) {
-    yield { changes: [toChange(event)] };
+    yield { changes: [toChange(event, withBytes)] };
     cursor.after = event.node.modifiedIndex;
   }
 }

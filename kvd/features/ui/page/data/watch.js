@@ -129,6 +129,7 @@ class Watch {
  * @param {number} target.after Changes after this index are reported.
  * @param {boolean} [target.recursive]
  * @param {boolean} [target.withPrevious] Whether v3 changes need their `before`.
+ * @param {boolean} [target.withBytes] Whether v2 changes need `after.binary`.
  * @param {(changes: Change[]) => void} target.onChanges
  * @param {(index: number) => void} target.onMissed The member has discarded the
  *   changes up to this index.

@@ -69,18 +69,17 @@ export function decodeValue(binary) {
 }
 
 /**
- * Return a value for a list of changes: its `size`, and its `text` or else its `binary`
- * string. A long value has neither.
+ * Return a value for a list of changes: its `size`, and its `text` unless it is long or
+ * binary. `withBytes` adds the whole `binary` string, which only a short list affords.
  */
-export function snapshotOf(binary) {
+export function snapshotOf(binary, { withBytes = false } = {}) {
   const size = binary.length;
-  if (size > SNAPSHOT_BYTES_MAX) return { size };
-  const text = printableText(binary);
-  return text === undefined ? { size, binary } : { size, text };
+  const text = size <= SNAPSHOT_BYTES_MAX ? printableText(binary) : undefined;
+  return withBytes ? { size, text, binary } : { size, text };
 }
 
 /** Return whether all bytes of a snapshot or an Entry are known. */
-export const isCopyable = (value) => (value?.text ?? value?.binary) !== undefined;
+export const isCopyable = (value) => value?.binary !== undefined;
 
 /** Return whether a snapshot exists, but has no text. */
 export const isOmitted = (snapshot) => Boolean(snapshot) && snapshot.text === undefined;

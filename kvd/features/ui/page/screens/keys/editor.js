@@ -50,11 +50,11 @@ function createDraft(entry) {
 }
 
 /** Return the fields of a Draft with exactly this value, which comes from `name`. */
-const copyOf = ({ text, binary }, name) => ({
-  text,
-  original: text,
-  file: text === undefined ? { name, binary } : undefined,
-});
+function copyOf({ binary }, name) {
+  const { text } = decodeValue(binary);
+  const file = text === undefined ? { name, binary } : undefined;
+  return { text, original: text, file };
+}
 
 /** Make the editor of an Entry open with the value that a Change has written. */
 export function startRestore(entry, { index, after }) {
