@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.data import read_key, set_key
+from tests.browser.data import delete_key, put_leased, read_key, set_key
 from tests.browser.visit import allow_changes, click, keys_link
 
 BOTH_APIS = pytest.mark.parametrize("api", ["v2", "v3"])
@@ -63,6 +63,14 @@ def test_restore_saves_the_bytes_of_the_old_version(member, panel, open_versions
         click(panel, "Restore")
         save(panel)
         assert read_key(member, api, path) == old
+
+
+def test_review_says_that_a_deleted_key_returns_without_its_lease(member, panel):
+    put_leased(member, "leased", 1)
+    delete_key(member, "v3", "leased")
+    panel.page.goto(f"{member.url}/ui/#/v3/leased")
+    click(panel, "Restore", "Review")
+    expect(panel).to_contain_text("TTL: none.")
 
 
 def test_edit_of_an_old_version_keeps_its_line_endings(member, panel, open_versions):

@@ -245,7 +245,7 @@ function Review({ draft, canEdit, isSaving, onSave, onBack }) {
     <div class="edit">
       ${!draft.base && html`<p>Creates <b class="mono">${draft.path}</b>.</p>`}
       <${DraftChange} draft=${draft} />
-      ${(draft.ttl !== "" || draft.isDuplicate) && html`<p>TTL: ${ttl}.</p>`}
+      ${(draft.ttl !== "" || !draft.base) && html`<p>TTL: ${ttl}.</p>`}
       ${!canEdit && html`<p class="problem">${EDITING_ENDED}</p>`}
       <p class="tools" aria-live="polite">
         ${(canEdit || isSaving) && saveButton}
