@@ -13,7 +13,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import delete, put, put_v3, read_key, set_key, write
-from tests.browser.visit import allow_changes, click, keys_link
+from tests.browser.visit import allow_changes, click, keys_link, wait_for_status_polls
 from tests.support.polling import until
 from tests.support.ttls import LONG_TTL, Countdown
 
@@ -445,8 +445,11 @@ class TestChanges:
         shown.get_by_label("to confirm").fill("busy")
         click(shown, "Delete")
         expect(shown).to_contain_text("delete it anyway")
+        wait_for_status_polls(opened.page, 2)
+        shown.get_by_label("to confirm").press("Enter")
+        wait_for_status_polls(opened.page, 1)
         assert read_key(member, "v3", "busy/key") == "2"
-        click(shown, "Delete")
+        click(shown, "Delete anyway")
         expect(shown.get_by_role("link", name="busy0")).to_be_visible()
         expect(shown.get_by_role("link", name="busy", exact=True)).to_have_count(0)
 

@@ -136,9 +136,10 @@ def test_key_that_changes_behind_the_delete_form_needs_another_click(
     expect(opened.page.locator(".facts")).to_contain_text("6 bytes")
     click(panel, "Delete")
     expect(panel).to_contain_text("Another client modified this")
-    expect(panel.get_by_role("button", name="Delete")).to_be_enabled()
+    expect(panel.get_by_role("button", name="Delete anyway")).to_be_enabled()
+    expect(panel.get_by_role("button", name="Delete", exact=True)).to_be_disabled()
     set_key(member, api, "/dir/key", "changed again")
-    click(panel, "Delete")
+    click(panel, "Delete anyway")
     expect(opened.page).to_have_url(re.compile("/dir/?$"))
 
 

@@ -66,17 +66,24 @@ export function DeleteForm({ entry, query, canEdit, onClose }) {
   }
   const isDirectory = target.kind === "directory";
   const isConfirmed = canEdit && (!isDirectory || typed === confirmationOf(target));
+  const remove = () => run(deleteEntry(target, { isForced }));
   const submit = (event) => {
     event.preventDefault();
     // Enter submits the form even while it has no button.
-    if (isConfirmed && !isDeleting) run(deleteEntry(target, { isForced }));
+    if (isConfirmed && !isDeleting && !isForced) remove();
   };
   const confirmation = html`
     <${Confirmation} expected=${confirmationOf(target)} onChange=${setTyped} />`;
+  const isBusy = isDeleting || query.isRefreshing;
   const deleteButton = html`
-    <button class="button danger" disabled=${isDeleting || query.isRefreshing}>
+    <button class="button danger" disabled=${isBusy || isForced}>
       ${isDeleting ? "Deleting…" : "Delete"}
     </button>`;
+  // This is a separate button, so that a repeated click or Enter cannot force anything.
+  const forceButton = html`
+    <${Button} class="button danger" disabled=${isBusy} onClick=${remove}>
+      Delete anyway
+    <//>`;
   return html`
     <form class="edit" onSubmit=${submit}>
       <${ManualRefresh} query=${query} subject="This directory" />
@@ -88,6 +95,7 @@ export function DeleteForm({ entry, query, canEdit, onClose }) {
       <p class="tools" aria-live="polite">
         ${isConfirmed && deleteButton}
         <${Button} disabled=${isDeleting} onClick=${onClose}>Cancel<//>
+        ${isConfirmed && isForced && forceButton}
       </p>
     </form>`;
 }
