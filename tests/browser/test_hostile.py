@@ -158,12 +158,13 @@ def test_copyable_shell_command_quotes_any_key_name_safely(visit, member, root):
     for number, (name, item) in enumerate(zip(names, links(root), strict=True)):
         page.goto(f"{member.url}/ui/{item}")
         expect(page.locator("main#keys .lines")).to_have_text(f"{root} value {number}")
+        if "\0" in name:  # Arguments cannot contain NUL, so there is no command.
+            continue
         command = page.locator("main#keys aside code.copy").first.evaluate(
             "code => [...code.childNodes].map(node => node.data ?? '').join('')"
         )
         assert all(part.isprintable() for part in command), command
-        if "\0" not in name:  # arguments cannot contain NUL
-            assert last_argument(command) == name.encode("utf-8", "surrogateescape")
+        assert last_argument(command) == name.encode("utf-8", "surrogateescape")
 
 
 def test_html_in_user_data_is_displayed_as_plain_text_on_every_screen(visit, member):

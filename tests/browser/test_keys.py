@@ -315,21 +315,45 @@ def test_breadcrumbs_link_to_directories_without_a_name(visit, member):
     expect(heading.get_by_role("link")).to_have_text(["v3", "/", "crumb", "/"])
 
 
+def run_export_command(page, member, directory):
+    """Run the export command that the page shows, and return the file's contents."""
+    shown = page.locator("code:visible", has_text="export").text_content()
+    kvctl = f"{Path(sys.executable).with_name('kvctl')} --endpoints {member.url}"
+    command = shown.removesuffix("Copy").replace("kvctl", kvctl)
+    subprocess.run(["bash", "-c", command], cwd=directory, check=True)
+    return (directory / "keys.jsonl").read_text()
+
+
 @pytest.mark.parametrize(("api", "path"), [("v2", "/it's $x/"), ("v3", "-it's $x/")])
 def test_export_command_exports_the_open_directory(visit, member, tmp_path, api, path):
     set_key(member, api, f"{path}inside", "1")
     set_key(member, api, f"{path[:-1]}outside", "1")
     page = visit(member.url, keys_link(api, path)).page
-    command = (
-        page.locator("code", has_text="export").text_content().removesuffix("Copy")
-    )
-    kvctl = f"{Path(sys.executable).with_name('kvctl')} --endpoints {member.url}"
-    subprocess.run(
-        ["bash", "-c", command.replace("kvctl", kvctl)], cwd=tmp_path, check=True
-    )
-    exported = (tmp_path / "keys.jsonl").read_text()
-    assert "inside" in exported
-    assert "outside" not in exported
+    for width in (1280, 390):
+        page.set_viewport_size({"width": width, "height": 720})
+        exported = run_export_command(page, member, tmp_path)
+        assert "inside" in exported
+        assert "outside" not in exported
+
+
+def test_export_command_needs_access_only_to_its_directory(
+    visit, make_members, tmp_path
+):
+    (member,) = make_members(1)
+    put(member, "/team/inside", "1")
+    guest = {"role": "guest", "permissions": {"kv": {"read": ["/team/*"]}}}
+    root = {"user": "root", "password": "secret"}
+    for path, body in (("roles/guest", guest), ("users/root", root), ("enable", {})):
+        write(member, "PUT", f"/v2/auth/{path}", json.dumps(body), {})
+    page = visit(member.url, "#/keys/team").page
+    assert "inside" in run_export_command(page, member, tmp_path)
+
+
+def test_path_that_a_shell_would_truncate_has_no_commands(visit, member):
+    put_v3(member, {"cut\0here/key": "1"})
+    page = visit(member.url, "#/v3/cut%00here/").page
+    expect(page.get_by_role("heading", name="Directory details")).to_be_visible()
+    expect(page.locator("code")).to_have_count(0)
 
 
 class TestChanges:

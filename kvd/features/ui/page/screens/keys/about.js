@@ -3,7 +3,7 @@
 import { leaseId } from "../../data/leases.js";
 import { hasLostQuorum, session } from "../../data/session.js";
 import { capitalize, format } from "../../lib/format.js";
-import { CLIENT_URL, encodePath, INDEX_TERMS } from "../../lib/paths.js";
+import { CLIENT_URL, encodePath, INDEX_TERMS, withSlash } from "../../lib/paths.js";
 import { html } from "../../lib/preact.js";
 import { Button, Command, quoteWord, shellQuote } from "../../widgets/controls.js";
 import { Ttl } from "../../widgets/status.js";
@@ -59,16 +59,29 @@ function readCommands({ root, path, kind }) {
   ];
 }
 
-function exportCommand({ root, path }) {
+// A shell would cut an argument at its first NUL, so that it names other keys.
+const hasCommands = ({ path }) => !path.includes("\0");
+
+/** The command that exports an Entry, if that is a directory. */
+export function ExportCommand({ entry }) {
+  const { root, path, kind } = entry;
+  if (kind !== "directory" || !hasCommands(entry)) return null;
   const command = `kvctl ${root === "v2" ? "--api 2 " : ""}export keys.jsonl`;
-  return path ? `${command} --prefix ${quoteWord(path)}` : command;
+  // The v2 permission "/a/*" covers "/a/", but not "/a".
+  const text = path ? `${command} --prefix ${quoteWord(withSlash(path))}` : command;
+  return html`<${Command} text=${text} />`;
 }
+
+const Commands = ({ entry }) => html`
+  <section>
+    <h2>Command line</h2>
+    ${readCommands(entry).map((text) => html`<${Command} text=${text} />`)}
+    <${ExportCommand} entry=${entry} />
+  </section>`;
 
 /** The sidebar for an Entry that was read from `member`. It is empty without one. */
 export function About({ entry, member, onQuorumRead }) {
   if (!entry || entry.kind === "missing") return html`<aside class="aside" />`;
-  const commands = readCommands(entry);
-  if (entry.kind === "directory") commands.push(exportCommand(entry));
   return html`
     <aside class="aside scroll">
       <section>
@@ -79,9 +92,6 @@ export function About({ entry, member, onQuorumRead }) {
         <h2>Read consistency</h2>
         <${Consistency} entry=${entry} member=${member} onQuorumRead=${onQuorumRead} />
       </section>
-      <section>
-        <h2>Command line</h2>
-        ${commands.map((text) => html`<${Command} text=${text} />`)}
-      </section>
+      ${hasCommands(entry) && html`<${Commands} entry=${entry} />`}
     </aside>`;
 }

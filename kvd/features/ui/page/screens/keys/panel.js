@@ -15,6 +15,7 @@ import { html, useState } from "../../lib/preact.js";
 import { Button, ChoiceLink, CopyButton, copyText } from "../../widgets/controls.js";
 import { useShortcuts } from "../../widgets/keyboard.js";
 import { Failure, ReadablePaths, Waiting } from "../../widgets/status.js";
+import { ExportCommand } from "./about.js";
 import { KeyHistory, KeyValue } from "./content.js";
 import { Editor, hasDraft, startDuplicate, startRestore } from "./editor.js";
 import { describeContents, EmptyStore, Entries } from "./entries.js";
@@ -127,7 +128,9 @@ function EntryView({ entry, history, directory, me, canEdit, setMode }) {
     return html`<${EmptyStore} root=${root} me=${me} />`;
   }
   if (kind === "directory") {
-    return html`<${Entries} directory=${directory} openPath=${path} />`;
+    return html`
+      <div class="without-aside"><${ExportCommand} entry=${entry} /></div>
+      <${Entries} directory=${directory} openPath=${path} />`;
   }
   const restore = (change) => {
     startRestore(entry, change);
