@@ -116,6 +116,7 @@ def test_editor_takes_the_focus_and_keeps_it_in_a_conflict(
     panel.page.keyboard.type("gc/?")
     expect(panel.get_by_label("Value")).to_have_value("logc/?")
     expect(panel.get_by_role("button", name="Review")).to_have_count(0)
+    expect(panel.get_by_role("heading", level=2)).to_have_count(2)
 
 
 def test_format_json_changes_only_white_space(member, panel, open_versions):

@@ -272,7 +272,7 @@ function Conflict({ draft, theirs, onResolve, onCancel }) {
   const mine = useDraftValue(draft);
   const column = (title, value) => html`
     <section>
-      <h3>${title}</h3>
+      <h2>${title}</h2>
       <${ExactDiff} before=${draft.base} after=${value} />
     </section>`;
   const keepMine = () => onResolve({ base: theirs });
