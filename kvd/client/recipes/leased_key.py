@@ -14,7 +14,7 @@ from kvd.base.deferreds import run_shielded
 from kvd.client import v3
 from kvd.client.core.local_queue import LocalQueue, Waiter
 from kvd.client.core.renewal import KeyRenewal, TtlSettings
-from kvd.client.errors import ClientError, NoResponse, RequestRejected
+from kvd.client.errors import ClientError, NoResponse, RequestRejected, Unacknowledged
 from kvd.client.recipes.keys import require_v3_client
 from kvd.client.retries import is_no_response_error
 from kvd.client.validation import checked
@@ -69,7 +69,7 @@ class LeasedKey(KeyRenewal):
 
         :raises KeyLost: the lease no longer exists.
         """
-        self._is_recyclable = False
+        was_recyclable, self._is_recyclable = self._is_recyclable, False
         client = self._client.for_renewal(self._ttl, queue="lease")
         try:
             done = await client.txn(
@@ -80,10 +80,20 @@ class LeasedKey(KeyRenewal):
             self._client.leases.clear()
             raise KeyLost("the lease expired before the key was written") from None
         except NoResponse:
-            self._is_recyclable = True
+            self._is_recyclable = was_recyclable
             raise
-        self._is_recyclable = True
+        self._is_recyclable = was_recyclable
         return done
+
+    async def write_idempotent(self, txn: v3.Txn) -> v3.TxnResult:
+        """Like :meth:`write`, but retry after a lost response while the lease lasts."""
+        with suppress(Unacknowledged):
+            return await self.write(txn)
+        safe_seconds = self._ttl - self._ttl_settings.margin_seconds
+        return await self._client.retries.until_response(
+            partial(self.write, txn),
+            deadline_seconds=self.renewed_seconds + safe_seconds,
+        )
 
     def keep(self, key: str, revision: int) -> None:
         """Start renewing the key that :meth:`write` has put at a revision."""

@@ -84,6 +84,44 @@ def test_fault_at_any_step_still_lets_the_clients_meet(
     wire.reset()
 
 
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("step", range(3))
+def test_client_stays_in_a_round_that_starts_during_its_fault(
+    member, run, barrier, partner, wire, fault, step
+):
+    waiting = partner.enter()
+    member.settle()
+    wire.plan(fault, "pause", skip=step)
+    entering = barrier.enter()
+    assert is_waiting(member, entering, 1)
+    wire.resume()
+    here, there = run(gatherResults([entering, waiting]), 2)
+    assert here.round == there.round
+    assert is_waiting(member, there.leave())
+    assert here.is_held
+
+
+def test_delayed_entry_has_no_effect_after_the_client_has_left(
+    run, client, store, wire
+):
+    wire.plan("late", skip=1)
+    run(run(DoubleBarrier(client, "/meet", 1).enter(), 1).leave())
+    wire.deliver_late_requests()
+    assert store.values("/meet/present/") == {}
+
+
+def test_client_enters_with_a_new_key_after_an_outage_beyond_its_ttl(
+    member, run, barrier, partner, wire
+):
+    wire.plan(None, "lose response")
+    wire.outage = "refuse"
+    entering = barrier.enter()
+    assert is_waiting(member, entering, 40)
+    wire.outage = None
+    here, there = run(gatherResults([entering, partner.enter()]), 5)
+    assert here.round == there.round
+
+
 def test_participant_key_is_renewed_and_its_loss_is_reported(
     member, run, barrier, partner, store
 ):
