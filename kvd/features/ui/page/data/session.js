@@ -38,7 +38,7 @@ export function promptSignIn(reason = "") {
   dispatchEvent(new CustomEvent(SIGN_IN_EVENT, { detail: reason }));
 }
 
-/** Return the name that `me` has logged in with. Before 27.2.3, members omit `login`. */
+/** Return the login name of `me`. Before 27.2.3, members omit `login`. */
 export const loginOf = (me) => me.login ?? me.user;
 
 // For each call of `perUser`, its states by login name.
