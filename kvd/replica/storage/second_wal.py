@@ -13,7 +13,6 @@ from collections.abc import Generator
 from kvd.base.disk import DISK_FULL, Disk
 from kvd.errors import StorageError
 from kvd.replica.storage.data_dir import DataDir, Identity
-from kvd.replica.storage.records import EMPTY_SAVE_BYTES, RECORD_HEADER_BYTES
 from kvd.replica.storage.replay import WalReplay
 from kvd.replica.storage.segments import WAL_SUFFIX, list_segments
 from kvd.replica.storage.snapshots import SnapshotFile
@@ -129,10 +128,7 @@ def reject_stale_wal(data: DataDir, replay: WalReplay, recorded: WalPosition) ->
 
     :raises StorageError: it does not. As in :func:`check_second_wal`, there is no path.
     """
-    # Replay discards the last start's empty record if it is corrupt. A torn copy gains
-    # nothing from this allowance, because a start on its twin began a new segment.
-    discarded = RECORD_HEADER_BYTES + EMPTY_SAVE_BYTES if replay.torn_at >= 0 else 0
-    if WalPosition(replay.segments[-1].sequence, replay.size + discarded) < recorded:
+    if WalPosition(replay.segments[-1].sequence, replay.size) < recorded:
         raise StorageError(
             f"the WAL in {data.wal_dir} is older than the one that this member last "
             "ran with. Check that wal-dir is correct and that the WAL's disk is "

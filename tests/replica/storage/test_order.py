@@ -147,10 +147,10 @@ def test_startup_fsyncs_the_directories_and_the_last_segment():
         ("sync_directory", SNAP),
         ("sync_directory", WAL),
     ]
-    assert synced[4:7] == [("sync", path), ("append", path), ("sync", path)]
-    assert synced[7] == ("create", f"{WAL}/{0:016x}-{187:016x}.seal.tmp")
-    end = len(machine.bytes_of(path))
-    assert synced[8] == ("create", f"{MEMBER}/{0:016x}-{end:016x}.seal.tmp")
+    assert synced[4:9] == [("sync", path), *[("append", path), ("sync", path)] * 2]
+    assert synced[9] == ("create", f"{WAL}/{0:016x}-{187:016x}.seal.tmp")
+    between = (187 + len(machine.bytes_of(path))) // 2  # the two empty records
+    assert synced[10] == ("create", f"{MEMBER}/{0:016x}-{between:016x}.seal.tmp")
     assert synced[-1] == ("sync_directory", MEMBER)
 
 

@@ -271,9 +271,7 @@ def test_backup_reports_a_member_directory_that_cannot_be_listed():
 
 def test_wal_that_ends_exactly_at_the_recorded_position_is_not_stale(member):
     data = DataDir(member.disk, member.settings)
-    replay = SimpleNamespace(
-        segments=[SimpleNamespace(sequence=2)], size=100, torn_at=-1
-    )
+    replay = SimpleNamespace(segments=[SimpleNamespace(sequence=2)], size=100)
     reject_stale_wal(data, replay, WalPosition(2, 100))
     with pytest.raises(StorageError, match="is older than"):
         reject_stale_wal(data, replay, WalPosition(2, 101))
@@ -286,6 +284,22 @@ def test_corrupt_empty_record_of_the_last_start_does_not_make_the_wal_stale():
     machine.bytes_of(f"/wal/{segment_name(0, 1)}")[-1] ^= 1
     for _ in range(2):
         assert len(machine.reopen().recovered.entries) == 6
+
+
+def test_start_that_fails_after_discarding_that_record_can_be_repeated(monkeypatch):
+    machine = StorageFixture(wal_dir="/wal").open()
+    machine.save(state(commit=6), entries(1, 6))
+    machine.reopen()
+    machine.bytes_of(f"/wal/{segment_name(0, 1)}")[-1] ^= 1
+
+    def failing(path):
+        raise OSError(errno.EIO, "failed", path)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(machine.disk, "append_to", failing)
+        with pytest.raises(StorageError, match="failed"):
+            machine.reopen()
+    assert len(machine.reopen().recovered.entries) == 6
 
 
 def test_copy_that_ends_with_a_torn_record_is_still_rejected(member, tmp_path):
