@@ -295,7 +295,7 @@ def earlier_package(newcomer):
             Line("bash tools/debian.sh .venv/bin/python wheel/*.whl", "...\n"),
         ]
     )
-    return "/root/earlier/dist/kvd_27.2.2~*.deb"
+    return "~/earlier/dist/kvd_27.2.2~*.deb"
 
 
 def test_upgrade_keeps_a_changed_data_dir_and_its_drop_in(
@@ -343,6 +343,12 @@ def test_upgrade_keeps_a_changed_data_dir_and_its_drop_in(
             *serves("upgraded"),
             Line("kvctl put place downgraded", "OK\n"),
             install("./dist/kvd_*.deb"),
+            *serves("downgraded"),
+            # The guide's rollback, on a host that never had the earlier package.
+            Line("apt-get purge -y kvd", "...\n"),
+            install("./dist/kvd_*.deb"),
+            Line(f"cp edited.yml {config} && systemctl start kvd"),
+            install(f"-o Dpkg::Options::=--force-confold {earlier_package}"),
             *serves("downgraded"),
         ]
     )
