@@ -10,6 +10,7 @@ import json
 import os
 import resource
 import socket
+import time
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
@@ -22,6 +23,8 @@ from urllib.request import Request, urlopen
 
 import grpc
 import pytest
+from h2.connection import H2Connection
+from h2.events import ResponseReceived, StreamEnded, StreamReset
 
 from kvd.net.http2 import frames
 from kvd.store.protobuf import messages as pb
@@ -78,16 +81,21 @@ class Cgroup:
 
 
 @pytest.fixture
-def members(tmp_path):
-    members = cluster(Implementation.KVD, tmp_path, 3)
+def member_count():
+    return 3
+
+
+@pytest.fixture
+def members(tmp_path, member_count):
+    members = cluster(Implementation.KVD, tmp_path, member_count)
     with ExitStack() as stack:
-        cgroups = [stack.enter_context(Cgroup(name)) for name in "abc"]
+        cgroups = [stack.enter_context(Cgroup(name)) for name in range(member_count)]
         for cgroup, member in zip(cgroups, members, strict=True):
             cgroup.confine(member)
         stack.callback(kill_all, members)
         start_all(members)
         yield members
-        assert [cgroup.oom_kills for cgroup in cgroups] == [0, 0, 0]
+        assert [cgroup.oom_kills for cgroup in cgroups] == [0] * member_count
         print("\npeak MiB:", [member.peak_resident_bytes() >> 20 for member in members])
 
 
@@ -235,3 +243,79 @@ def test_connections_are_closed_only_if_their_buffers_do_not_fit(members, filler
         metrics = neighbor.getresponse().read()
     disconnected = float(metrics.partition(b'{event="disconnected"}')[2].split()[0])
     assert bool(disconnected) == bool(filler_bytes)
+
+
+class SlowV2Writer:
+    """
+    Overwrites a v2 key over HTTP/2. Each unread response keeps an old value in memory.
+
+    :param read_bytes: how much of each response it reads per second.
+    :ivar written_bytes: the total size of the acknowledged writes.
+    """
+
+    def __init__(self, connection, read_bytes):
+        self._connection = connection
+        self._read_bytes = read_bytes
+        self._read_at = time.monotonic()
+        self._http2 = H2Connection()
+        self._http2.initiate_connection()
+        self._http2.increment_flow_control_window(2_000_000_000)
+        self._unanswered, self._unread = set(), set()
+        self.written_bytes = 0
+
+    def put(self, value):
+        """Send a request, and wait for the headers of its response."""
+        http2, body = self._http2, memoryview(b"value=" + value)
+        stream_id = http2.get_next_available_stream_id()
+        fields = {":method": "PUT", ":scheme": "http", ":path": "/v2/keys/large"}
+        fields[":authority"] = "kvd"
+        fields["content-type"] = "application/x-www-form-urlencoded"
+        http2.send_headers(stream_id, list(fields.items()))
+        self._unanswered.add(stream_id)
+        while stream_id in self._unanswered:
+            window = http2.local_flow_control_window(stream_id)
+            if size := max(min(len(body), window, frames.FRAME_BYTES_MAX), 0):
+                http2.send_data(stream_id, bytes(body[:size]), size == len(body))
+                body = body[size:]
+            else:
+                self._exchange(len(value))
+
+    def _exchange(self, value_bytes):
+        if self._read_bytes and time.monotonic() > self._read_at + 1:
+            self._read_at = time.monotonic()
+            for stream_id in self._unread:
+                self._http2.increment_flow_control_window(self._read_bytes, stream_id)
+        self._connection.sendall(self._http2.data_to_send())
+        data = self._connection.recv(1 << 20)
+        if not data:
+            raise ConnectionResetError
+        for event in self._http2.receive_data(data):
+            if isinstance(event, ResponseReceived):
+                self._unanswered.remove(event.stream_id)
+                self._unread.add(event.stream_id)
+                if dict(event.headers)[b":status"] == b"200":
+                    self.written_bytes += value_bytes
+            elif isinstance(event, StreamEnded | StreamReset):
+                self._unanswered.discard(event.stream_id)
+                self._unread.discard(event.stream_id)
+
+
+@pytest.mark.parametrize("member_count", [1])  # A single member writes fastest.
+@pytest.mark.parametrize("read_bytes", [0, 16_000, 48_000])
+def test_unread_responses_with_overwritten_values_do_not_exhaust_memory(
+    members, read_bytes
+):
+    """The ledger sees these values only once a response has stalled."""
+    address = "127.0.0.1", members[0].port
+    neighbor = HTTPConnection(*address, TIMEOUT_SECONDS, ("127.0.0.2", 0))
+    with (
+        closing(neighbor),
+        socket.create_connection(address, TIMEOUT_SECONDS) as client,
+    ):
+        client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        writer = SlowV2Writer(client, read_bytes)
+        for _ in range(250):
+            writer.put(20 * VALUE)
+            neighbor.request("PUT", "/v2/keys/a?value=1")
+            assert json.load(neighbor.getresponse())["action"] == "set"
+    assert writer.written_bytes > LIMIT_BYTES

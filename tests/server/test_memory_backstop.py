@@ -12,12 +12,25 @@ from kvd.server.memory_backstop import IDLE_SECONDS, MemoryBackstop
 MIB = 1 << 20
 
 
-def make_backstop(mib, *, limit_mib=512, clock=None, connections=(0,), pending=()):
+def make_backstop(
+    mib, *, limit_mib=512, clock=None, connections=(0,), pending=(), transfers=()
+):
     """
     :param mib: the ``resident``, ``store`` and ``trimmable`` sizes.
     :param connections: the further MiB that each connection uses.
     :param pending: the same for each TLS handshake.
+    :param transfers: the same for each transfer that waits for its client.
     """
+
+    def resident_bytes():
+        return (mib["resident"] + sum([*connections, *pending, *transfers])) * MIB
+
+    def cancel_idle_transfers():
+        for _ in range(10):  # one time slice
+            if not transfers or backstop.idle_seconds_max() > 0:
+                return True
+            del transfers[0]
+        return False
 
     def shed_handshakes(count):
         return len([pending.pop() for _ in pending[:count]])
@@ -28,17 +41,19 @@ def make_backstop(mib, *, limit_mib=512, clock=None, connections=(0,), pending=(
     def trim():
         mib["resident"] -= mib.pop("trimmable", 0)
 
-    return MemoryBackstop(
+    backstop = MemoryBackstop(
         config=Config(memory_limit_bytes=limit_mib * MIB, client_memory_bytes=48 * MIB),
-        clock=clock,
-        resident_bytes=lambda: (mib["resident"] + sum([*connections, *pending])) * MIB,
+        clock=clock or Clock(),
+        resident_bytes=resident_bytes,
         store_bytes=lambda: mib["store"] * MIB,
         connections=lambda: len(connections),
+        cancel_idle_transfers=cancel_idle_transfers,
         disconnect=disconnect,
         shed_handshakes=shed_handshakes,
         trim=trim,
         force_trim=trim,
     )
+    return backstop
 
 
 @pytest.mark.parametrize(
@@ -103,6 +118,43 @@ def test_tls_handshakes_are_aborted_before_connections(count):
     assert len(connections) == count
 
 
+def test_transfers_that_fill_the_memory_quickly_are_canceled_before_the_limit():
+    clock, transfers, mib = Clock(), [], {"store": 0, "resident": 100}
+    make_backstop(mib, clock=clock, transfers=transfers).start()
+    for _ in range(2000):
+        transfers.append(0.5)
+        assert 100 + sum(transfers) < 512
+        clock.advance(0.001)
+    assert 100 + sum(transfers) > 480
+
+
+def test_flood_of_connections_does_not_cancel_a_transfer():
+    clock, connections, transfers = Clock(), [], [0]
+    mib = {"store": 0, "resident": 100}
+    make_backstop(
+        mib, clock=clock, connections=connections, transfers=transfers
+    ).start()
+    for _ in range(2000):
+        connections += [0.25] * 4
+        clock.advance(0.001)
+    assert transfers
+
+
+@pytest.mark.parametrize("later_mib", [[503], [480, 500]])
+def test_transfers_are_canceled_again_only_once_the_process_has_grown(later_mib):
+    clock, transfers, mib = Clock(), [0] * 20, {"store": 0, "resident": 500}
+    make_backstop(mib, clock=clock, transfers=transfers).start()
+    clock.pump([0.01] * 10)
+    assert not transfers
+    transfers.append(0)
+    clock.pump([0.01] * 10)
+    assert transfers
+    for resident_mib in later_mib:
+        mib["resident"] = resident_mib
+        clock.pump([0.01] * 10)
+    assert not transfers
+
+
 def test_slow_trim_leaves_half_of_the_time_for_other_work():
     def trim_slowly():
         clock.rightNow += 0.1
@@ -112,3 +164,14 @@ def test_slow_trim_leaves_half_of_the_time_for_other_work():
     attrs.evolve(backstop, force_trim=trim_slowly).start()
     (next_check,) = clock.getDelayedCalls()
     assert 0.1 <= next_check.getTime() - clock.seconds() < 0.11
+
+
+def test_slow_trim_is_not_repeated_for_each_transfer():
+    clock = Clock()
+    backstop = make_backstop({"store": 0, "resident": 500}, clock=clock)
+    backstop = attrs.evolve(backstop, trim=lambda: clock.advance(0.01))
+    for sweeps in 1, 2:
+        for _ in range(100):
+            backstop.idle_seconds_max()
+        clock.advance(1)
+        assert clock.seconds() == pytest.approx(sweeps * 1.01)

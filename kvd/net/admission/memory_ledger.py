@@ -641,10 +641,23 @@ class MemoryLedger:
 
     def _check_stalled_clients(self, elapsed_seconds: float) -> None:
         self._sweep_call = None
-        now = self._clock.seconds()
         spare_bytes = self.budget_bytes // 2 - self.used_bytes
         for pool in self._pools:
             spare_bytes = pool.lapse_grants(elapsed_seconds, spare_bytes)
+        if not self.cancel_idle_transfers():
+            self._schedule_stall_check(0.0)
+        elif self._watched or any(pool.waiting for pool in self._pools):
+            self._schedule_stall_check(_SWEEP_SECONDS)
+
+    def cancel_idle_transfers(self) -> bool:
+        """
+        Cancel the transfers that have timed out or exceed :attr:`idle_seconds_max`.
+
+        The ledger does this once a second by itself, longest wait first.
+
+        :returns: False if the time slice ran out, so that some may be left.
+        """
+        now = self._clock.seconds()
         while self._watched:
             oldest = next(iter(self._watched))
             idle_seconds = now - (oldest.progress_at or 0.0)
@@ -653,10 +666,8 @@ class MemoryLedger:
                 break
             self._cancel_reservation(oldest, is_shed=not is_stalled)
             if self._clock.seconds() >= now + _CANCEL_SECONDS:
-                self._schedule_stall_check(0.0)
-                break
-        if self._watched or any(pool.waiting for pool in self._pools):
-            self._schedule_stall_check(_SWEEP_SECONDS)
+                return False
+        return True
 
     def stop(self) -> None:
         """
