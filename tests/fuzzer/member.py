@@ -298,6 +298,11 @@ class Member:
     def has_input(self) -> bool:
         return bool(self.accepting or self.epoll.ready())
 
+    def free_deleted_files(self) -> None:
+        """Drop the files that the simulated disk keeps in case of a power loss."""
+        for directory in self.disk._directories.values():
+            directory.sync()
+
     def iterate(self) -> float:
         """Wait for input or a timer, run one reactor iteration, and return its cost."""
         virtual_time, has_input = self.virtual_time, self.has_input

@@ -10,7 +10,7 @@ from kvd.frontend.grpc import requests
 from kvd.frontend.grpc.unary import UnaryMethod
 from kvd.frontend.v3.kv.reads import KeyReader
 from kvd.frontend.v3.watch.service import _OpenWatcher
-from kvd.net.admission.memory_ledger import MemoryLedger
+from kvd.net.admission.memory_ledger import MemoryLedger, MemoryReservation
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_layer import FrameLayer
@@ -100,6 +100,11 @@ def _put_leaks() -> None:
     _after(UnaryMethod, "call", leak)
 
 
+def _stalled_values_uncharged() -> None:
+    """A v2 response is never charged for its values, even after it has stalled."""
+    MemoryReservation.share = MemoryReservation.unshare = lambda *_: None
+
+
 BUGS = {
     "free-end-stream": (_free_end_stream, "iteration"),
     "watcher-keeps-request": (_watcher_keeps_request, "unaccounted"),
@@ -107,6 +112,7 @@ BUGS = {
     "event-charged-per-stream": (_event_charged_per_stream, "failed"),
     "backlog-blocks-connection": (_backlog_blocks_connection, "unfinished"),
     "put-leaks": (_put_leaks, "leaked"),
+    "stalled-values-uncharged": (_stalled_values_uncharged, "unaccounted"),
 }
 """For each bug, the function that plants it and the limit that it breaks."""
 

@@ -18,6 +18,7 @@ from twisted.logger import globalLogPublisher
 
 from kvd.base.process import host
 from kvd.base.process.gc_pauses import YOUNG_MAX
+from kvd.net.http.long_responses import BodyWriter
 from kvd.net.http2.connection import Http2Connection
 from tests.fuzzer.cases import V2_PATHS, Encoder, crowd_of, request_step
 from tests.fuzzer.clients import Http1Client, Http2Client, Requests
@@ -130,6 +131,7 @@ class Run:
         self._probed_at: float | None = None
         self._seconds = self._sampled_at = self._busy_at = 0.0
         self._samples: list[_Sample] = []
+        self._initial_wal_bytes = self._wal_bytes()
         self.longest = self.latency = 0.0
         self.step_seconds = _STEP_SECONDS * case.get("patience", 1)
 
@@ -248,13 +250,34 @@ class Run:
     def _sample(self) -> None:
         self._sampled_at = self._seconds
         self._member.virtual_time.purge()
+        self._member.free_deleted_files()
         if self._wal_bytes() > _WAL_BYTES_MAX and self._crowd is None:
             self._hang_up()
         sockets = self._member.epoll.sockets.values()
         allowed = sum([item.kernel_bytes for item in sockets])
         allowed += sum(map(_allowed_bytes, self._member.parts.site.connections))
+        allowed += self._uncharged_value_bytes()
         heap = self._member_heap_bytes() - allowed
         self._samples.append(_Sample(heap, self._ledger.used_bytes, self._data_bytes()))
+
+    def _uncharged_value_bytes(self) -> int:
+        """
+        Return a bound for the overwritten values of v2 responses that have not stalled.
+
+        The ledger leaves those to the backstop, which this member does not have.
+        ``make memory-limit`` tests that.
+        """
+        sizes = {}
+        for reservations in self._ledger._by_flow.values():
+            for reservation in reservations:
+                owner = getattr(reservation.cancel, "__self__", None)
+                if not isinstance(owner, BodyWriter) or owner._pinned is None:
+                    continue
+                if owner._stall_call is None or owner._stall_call.active():
+                    key, size = owner._pinned
+                    sizes[key] = size
+        written_bytes = max(self._wal_bytes() - self._initial_wal_bytes, 0)
+        return min(sum(sizes.values()), written_bytes)
 
     def _member_heap_bytes(self) -> int:
         """Return the memory in use, less that of the attacker's own open streams."""

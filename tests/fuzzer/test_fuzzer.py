@@ -118,6 +118,18 @@ def test_keys_that_expire_during_a_case_do_not_count_as_retained(tmp_path):
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+def test_overwritten_values_count_only_once_their_responses_have_stalled(tmp_path):
+    v2 = {"api": "v2", "verb": "PUT", "path": "", "query": {}, "filler": "x"}
+    puts = request_step("v2", key=text("e"), value=10**6, count=6, http2=True, **v2)
+    pause = puts | {"do": "read", "reads": True, "grants": False}
+    wait = {"do": "wait", "seconds": 7}
+    path = save_steps(tmp_path / "unread", [pause, *[puts] * 10, wait])
+    result = fuzz("--replay", path)
+    assert result.returncode == 0, result.stdout + result.stderr
+    result = fuzz("--plant=stalled-values-uncharged", "--replay", path)
+    assert re.search("^unread: .*unaccounted", result.stdout), result.stdout
+
+
 def save_crowd(path: Path, **genes) -> Path:
     crowd = {"api": "grpc", "http2": False, "action": "watch", "size": 1 << 20}
     crowd |= {"addresses": 256, "streams": 1, "paused": 0, "slow": False}
