@@ -10,8 +10,9 @@ from kvd.frontend.grpc import requests
 from kvd.frontend.grpc.unary import UnaryMethod
 from kvd.frontend.v3.kv.reads import KeyReader
 from kvd.frontend.v3.watch.service import _OpenWatcher
-from kvd.net.admission.memory_ledger import MemoryLedger, MemoryReservation
+from kvd.net.admission.memory_ledger import MemoryLedger
 from kvd.net.admission.scheduler import Scheduler
+from kvd.net.http.long_responses import BodyWriter
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.stream import Http2Stream
@@ -102,7 +103,7 @@ def _put_leaks() -> None:
 
 def _stalled_values_uncharged() -> None:
     """A v2 response is never charged for its values, even after it has stalled."""
-    MemoryReservation.share = MemoryReservation.unshare = lambda *_: None
+    _after(BodyWriter, "resume", BodyWriter._cancel_stall_call)
 
 
 BUGS = {

@@ -74,6 +74,17 @@ def _allowed_bytes(connection: object) -> int:
     return _CONNECTION_BYTES
 
 
+def _is_sending_values(owner: object) -> bool:
+    """Return whether this is a response with a v2 key's values that has not stalled."""
+    if not isinstance(owner, BodyWriter) or owner._pinned is None:
+        return False
+    key, _ = owner._pinned
+    if not isinstance(key, tuple) or key[0] == "v2 tree":  # an error or a listing
+        return False
+    timer = owner._stall_call
+    return owner._is_waiting or (timer is not None and timer.active())
+
+
 @attrs.frozen
 class _Sample:
     """The sizes of the member's heap, its ledger and its stores at one moment."""
@@ -131,7 +142,7 @@ class Run:
         self._probed_at: float | None = None
         self._seconds = self._sampled_at = self._busy_at = 0.0
         self._samples: list[_Sample] = []
-        self._initial_wal_bytes = self._wal_bytes()
+        self._initial_superseded_bytes = self._superseded_bytes()
         self.longest = self.latency = 0.0
         self.step_seconds = _STEP_SECONDS * case.get("patience", 1)
 
@@ -267,17 +278,18 @@ class Run:
         The ledger leaves those to the backstop, which this member does not have.
         ``make memory-limit`` tests that.
         """
-        sizes = {}
-        for reservations in self._ledger._by_flow.values():
-            for reservation in reservations:
-                owner = getattr(reservation.cancel, "__self__", None)
-                if not isinstance(owner, BodyWriter) or owner._pinned is None:
-                    continue
-                if owner._stall_call is None or owner._stall_call.active():
-                    key, size = owner._pinned
-                    sizes[key] = size
-        written_bytes = max(self._wal_bytes() - self._initial_wal_bytes, 0)
-        return min(sum(sizes.values()), written_bytes)
+        owners = [
+            getattr(reservation.cancel, "__self__", None)
+            for reservations in self._ledger._by_flow.values()
+            for reservation in reservations
+        ]
+        sizes = dict(owner._pinned for owner in owners if _is_sending_values(owner))
+        overwritten_bytes = self._superseded_bytes() - self._initial_superseded_bytes
+        return min(sum(sizes.values()), max(overwritten_bytes, 0))
+
+    def _superseded_bytes(self) -> int:
+        """Estimate how much of the written data is no longer in the stores."""
+        return self._wal_bytes() - self._data_bytes()
 
     def _member_heap_bytes(self) -> int:
         """Return the memory in use, less that of the attacker's own open streams."""

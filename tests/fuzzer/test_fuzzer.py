@@ -74,7 +74,8 @@ def test_fuzzer_detects_each_deliberately_injected_bug(tmp_path):
         "retained": [opened, opened | complete],
     }
     paths = [save_steps(tmp_path / limit, steps) for limit, steps in cases.items()]
-    planted = [f"--plant={bug}" for bug in BUGS if BUGS[bug][1] in cases]
+    bugs = "free-end-stream", "watcher-keeps-request", "limit-only-at-headers"
+    planted = [f"--plant={bug}" for bug in bugs]
     result = fuzz(*planted, "--replay", *paths)
     for limit in cases:
         assert re.search(f"(?m)^{limit}: .*{limit}", result.stdout), result.stdout

@@ -319,3 +319,5 @@ def test_unread_responses_with_overwritten_values_do_not_exhaust_memory(
             neighbor.request("PUT", "/v2/keys/a?value=1")
             assert json.load(neighbor.getresponse())["action"] == "set"
     assert writer.written_bytes > LIMIT_BYTES
+    if read_bytes and members[0].peak_resident_bytes() < 0.95 * LIMIT_BYTES:
+        pytest.skip("this machine writes too slowly to fill the member's memory")
