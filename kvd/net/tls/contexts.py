@@ -30,7 +30,7 @@ def inbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context
     """
     Create the OpenSSL context for inbound connections.
 
-    :raises ConfigError: OpenSSL rejects the certificate, the key or the cipher suites.
+    :raises ConfigError: OpenSSL rejects a certificate, the key or the cipher suites.
     """
     context = _base_context(settings, material)
     context.set_session_id(b"kvd")
@@ -39,9 +39,10 @@ def inbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context
     context.set_options(SSL.OP_CIPHER_SERVER_PREFERENCE)
     context.set_alpn_select_callback(_select_protocol)
     if settings.requires_client_certificates:
+        # This comes first, because it reports a CA that OpenSSL cannot parse.
+        _require_trust(context, settings, material, ExtendedKeyUsageOID.CLIENT_AUTH)
         for authority in material.authorities:
             context.add_client_ca(authority)
-        _require_trust(context, settings, material, ExtendedKeyUsageOID.CLIENT_AUTH)
     return context
 
 

@@ -160,6 +160,18 @@ def test_repr_never_shows_a_private_key(certificates):
     assert "key" not in repr(certificates.ca)
 
 
+@pytest.mark.parametrize("create_context", [inbound_context, outbound_context])
+def test_ca_that_only_openssl_rejects_is_reported(certificates, create_context):
+    der = certificates.ca.certificate.public_bytes(serialization.Encoding.DER)
+    # The first occurrence of the name is the issuer, which kvd itself never parses.
+    invalid = x509.load_der_x509_certificate(der.replace(b"our CA", b"our C\xff", 1))
+    certificates.put("invalid.pem", invalid.public_bytes(serialization.Encoding.PEM))
+    settings = certificates.settings("server", trusted_ca_file="invalid.pem")
+    material = read_material(settings, certificates.read)
+    with pytest.raises(ConfigError, match=r"trusted-ca-file: cannot use invalid\.pem"):
+        create_context(settings, material)
+
+
 def corrupt(data, rng):
     """Truncate a PEM file, or change a few bytes of the DER data in each block."""
     if rng.random() < 0.3:
