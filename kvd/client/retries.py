@@ -15,7 +15,7 @@ from twisted.internet.defer import (
 )
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-from twisted.logger import Logger
+from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from kvd.client.errors import (
@@ -57,6 +57,14 @@ class Retries:
     def __init__(self, clock: IReactorTime, release_seconds: float) -> None:
         self.clock = clock
         self.is_closed = False
+        self.loss_level = LogLevel.critical
+        """
+        The level at which a lost lock, lease or registration is logged.
+
+        Twisted prints no lower level until the application begins logging.
+
+        :meta private:
+        """
         self._is_closing = False
         # The functions that end the pending waits, as an ordered set.
         self._interrupts: dict[Callable[[], object], None] = {}

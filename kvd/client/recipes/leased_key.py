@@ -119,8 +119,11 @@ class LeasedKey(KeyRenewal):
     async def _renew(self) -> bool:
         if not await self._client.leases.keep_alive(self.lease_id, self._ttl):
             return False
+        return await self._exists(self._client.for_renewal(self._ttl))
+
+    async def _exists(self, client: v3.Client) -> bool:
         # The lease stays alive even if another client deletes or overwrites the key.
-        found = await self._client.for_renewal(self._ttl).get(self.key)
+        found = await client.get(self.key)
         return found is not None and found.lease == self.lease_id
 
     async def _remove(self, options: dict[str, Any]) -> None:
@@ -142,6 +145,8 @@ class LeasedKey(KeyRenewal):
                     idempotent=True,
                 ):
                     self.recycle_lease()
+                elif not (self._may_be_removed or await self._exists(client)):
+                    self._report_missing()
         if self.lease_id:
             self._is_recyclable = False
             await self._client.leases.revoke(self.lease_id, options)

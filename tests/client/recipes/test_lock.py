@@ -519,8 +519,3 @@ def test_calls_of_a_decorated_function_exclude_each_other(member, run, lock, sto
     assert run(gatherResults([work("a"), work(name="b")])) == ["a", "b"]
     assert "".join(events) in {"aabb", "bbaa"}
     assert (work.__name__, store.values("/lock/")) == ("work", {})
-
-
-def test_lock_does_not_decorate_a_generator(lock):
-    with pytest.raises(TypeError, match="inside the generator"):
-        lock(lambda: (yield))

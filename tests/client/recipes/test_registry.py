@@ -56,7 +56,7 @@ def test_replaced_instance_is_notified_logs_it_and_does_not_register_again(
         run(registration.when_registered())
     assert registration.is_finished
     assert (
-        f"warn giving up the registration: another instance is registered as {KEY}"
+        f"critical giving up the registration: another instance is registered as {KEY}"
         in log_lines
     )
     run(registration.stop())

@@ -1,9 +1,12 @@
 """``run_until_shutdown``. ``test_client_docs.py`` sends SIGTERM to real programs."""
 
 import pytest
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.address import IPv4Address
+from twisted.internet.defer import CancelledError, Deferred, FirstError
+from twisted.internet.error import ConnectingCancelledError
 from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
+from twisted.web.client import RequestTransmissionFailed, ResponseNeverReceived
 
 from kvd.client import v3
 from kvd.client.recipes import run_until_shutdown
@@ -54,3 +57,20 @@ def test_shutdown_waits_for_the_cleanup_and_hides_only_the_cancellation(error):
     assert [it and it.type for it in results] == [
         KeyError if error is KeyError else None
     ]
+
+
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        lambda it: ResponseNeverReceived([it]),
+        lambda it: RequestTransmissionFailed([it]),
+        lambda it: FirstError(Failure(ResponseNeverReceived([it])), 0),
+        lambda _: ConnectingCancelledError(IPv4Address("TCP", "127.0.0.1", 80)),
+    ],
+)
+def test_shutdown_hides_a_wrapped_cancellation(wrap):
+    work = Deferred(lambda it: it.errback(wrap(Failure(CancelledError()))))
+    reactor, _, results = start(work)
+    reactor.shut_down()
+    reactor.advance(0)
+    assert results == [None]

@@ -114,6 +114,7 @@ def test_lease_is_seen_as_lost_immediately_after_a_long_process_pause(gateway):
     lost = lease.when_lost()
     gateway.clock.rightNow += 27  # no timer has run yet
     assert not lease.is_held
+    gateway.clock.advance(0)
     assert result(lost) == "the TTL could not be renewed in time"
     assert not gateway.clock.getDelayedCalls()
 

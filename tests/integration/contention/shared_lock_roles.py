@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 from twisted.internet.threads import deferToThread
 
@@ -70,6 +70,15 @@ def steps(work: RoleContext, kind: str, held):
         work.note("over", of=kind, token=held.token)
 
 
+@contextmanager
+def loss_must_raise():
+    """Suppress ``LockLost``, and require it if False is added to the yielded list."""
+    was_held = []
+    with suppress(LockLost):
+        yield was_held
+        assert all(was_held), "a block succeeded after it had lost its lock"
+
+
 def connect(work: RoleContext, module):
     client = module.Client(work.client.endpoints, limits=LIMITS)
     drop_responses(client._twisted_object, work.random, LOST_SHARE)
@@ -84,17 +93,22 @@ async def contend(work: RoleContext, kind: str) -> None:
         with connect(work, sync) as client:
             acquire = getattr(client, kind)
             while not work.is_winding_down:
-                with suppress(LockLost), acquire(*arguments, **TIMES) as held:
+                with (
+                    loss_must_raise() as was_held,
+                    acquire(*arguments, **TIMES) as held,
+                ):
                     for _ in steps(work, kind, held):
                         time.sleep(STEP_SECONDS)
+                    was_held.append(held.is_held)
 
     async def with_aio():
         async with connect(work, aio) as client:
             while not work.is_winding_down:
-                with suppress(LockLost):
+                with loss_must_raise() as was_held:
                     async with getattr(client, kind)(*arguments, **TIMES) as held:
                         for _ in steps(work, kind, held):
                             await asyncio.sleep(STEP_SECONDS)
+                        was_held.append(held.is_held)
 
     match os.environ.get("TEST_CONTENTION_CLIENT", "twisted"):
         case "sync":
@@ -103,9 +117,11 @@ async def contend(work: RoleContext, kind: str) -> None:
             await deferToThread(asyncio.run, with_aio())
         case "twisted":
             while not work.is_winding_down:
-                async with recipe(work.client, *arguments, **TIMES) as held:
-                    for _ in steps(work, kind, held):
-                        await work.pause(STEP_SECONDS, STEP_SECONDS)
+                with loss_must_raise() as was_held:
+                    async with recipe(work.client, *arguments, **TIMES) as held:
+                        for _ in steps(work, kind, held):
+                            await work.pause(STEP_SECONDS, STEP_SECONDS)
+                        was_held.append(held.is_held)
 
 
 async def semaphore(work: RoleContext) -> None:

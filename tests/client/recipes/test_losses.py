@@ -1,0 +1,252 @@
+"""
+Losses that need a faulty network or a controlled clock.
+
+``tests/integration/clients/test_contract.py`` covers every flavor, recipe and form.
+"""
+
+import gc
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial, wraps
+
+import pytest
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    DeferredList,
+    inlineCallbacks,
+)
+from twisted.internet.task import deferLater
+
+from kvd.client import LockLost
+from kvd.client.recipes import ClaimLost, Election, Lock, Queue
+from tests.client.recipes.wire import FAULTS, suspend
+
+
+@pytest.fixture
+def lock(client):
+    return Lock(client, "/lock")
+
+
+@pytest.fixture
+def losses(log_lines):
+    return lambda: [line for line in log_lines if line.startswith("critical lost the")]
+
+
+@pytest.fixture
+def sleep(member):
+    return partial(deferLater, member.reactor)
+
+
+def test_function_is_canceled_before_a_rival_gets_the_lock(
+    member, run, lock, other, wire, sleep, losses
+):
+    events = []
+
+    @lock
+    async def sell():
+        wire.outage = "refuse"
+        Lock(other, "/lock").acquire().addCallback(lambda _: events.append("rival"))
+        try:
+            await sleep(60)
+        finally:
+            events.append("stopped")
+
+    selling = sell()
+    member.advance(35)
+    with pytest.raises(LockLost, match="could not be renewed"):
+        run(selling)
+    assert (events, len(losses())) == (["stopped", "rival"], 1)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("kind", ["lock", "lease"])
+def test_repeated_release_is_not_taken_for_a_loss(
+    run, client, lock, wire, losses, fault, kind
+):
+    async def use():
+        async with await (lock.acquire() if kind == "lock" else client.lease(30)) as it:
+            wire.plan(fault)
+            it.release()
+
+    run(use())
+    assert losses() == []
+
+
+def test_key_that_expires_after_its_release_was_not_lost(
+    member, run, lock, wire, losses
+):
+    held = run(lock.acquire())
+    member.advance(9)
+    wire.outage = "refuse"
+    held.release()
+    member.advance(25)
+    wire.outage = None
+    member.advance(1)
+    assert losses() == []
+
+
+def test_holder_may_rewrite_its_key_with_the_same_lease(run, client, lock, store):
+    async def proclaim():
+        async with lock as held:
+            await client.put(held.key, "new", lease=(await client.get(held.key)).lease)
+
+    run(proclaim())
+    assert store.values("/lock/") == {}
+
+
+def test_block_is_not_entered_after_a_loss_or_a_release(member, run, lock, store):
+    async def enter(held):
+        async with held:
+            pytest.fail("the block ran")
+
+    released = run(lock.acquire())
+    run(released.release())
+    with pytest.raises(RuntimeError, match="acquire it again"):
+        run(enter(released))
+    lost = run(lock.acquire())
+    store.delete(lost.key)
+    member.advance(11)
+    with pytest.raises(LockLost):
+        run(enter(lost))
+
+
+@pytest.mark.parametrize("has_rival", [True, False])
+def test_done_alone_reports_whether_a_lost_claim_mattered(
+    run, client, other, losses, has_rival
+):
+    async def work():
+        await Queue(client, "/q").put("a")
+        async with await Queue(client, "/q").take() as claim:
+            await other.delete(claim.key)
+            if has_rival:
+                await (await Queue(other, "/q").take()).done()
+            with suppress(ClaimLost):
+                await claim.done()
+                return True
+        return False
+
+    assert (run(work()), len(losses())) == (not has_rival, 1)
+
+
+def test_checking_is_held_after_a_pause_does_not_use_up_the_cancellation(
+    member, run, client, sleep, monkeypatch
+):
+    tokens = []
+
+    async def work(held):
+        tokens.append(held.token)
+        if len(tokens) == 1:
+            await sleep(1)
+            suspend(monkeypatch, client, 28)
+            assert not held.is_held
+            try:
+                await Deferred()
+            finally:
+                monkeypatch.undo()
+
+    leading = Election(client, "/elect").lead("ann", work)
+    member.advance(11)
+    run(leading)
+    assert len(tokens) == 2
+
+
+def test_canceling_lead_stops_a_loop_that_swallows_the_cancellation(
+    member, run, client, sleep, store, losses
+):
+    async def work(held):
+        while held.is_held:
+            await DeferredList([sleep(1)], consumeErrors=True)
+        return await client.get(held.key)
+
+    leading = Election(client, "/elect").lead("ann", work)
+    member.advance(3)
+    leading.cancel()
+    assert run(leading) is not None, "the key must remain until the work has stopped"
+    assert (store.values("/elect/"), losses()) == ({}, [])
+
+
+def test_function_that_swallows_a_loss_and_its_cancellation_does_not_succeed(
+    member, run, lock, store
+):
+    @lock
+    async def stubborn():
+        for _ in range(2):
+            with suppress(CancelledError):
+                await Deferred()
+
+    calling = stubborn()
+    member.settle()
+    store.revoke(*store.leases())
+    member.advance(11)
+    calling.cancel()
+    with pytest.raises(CancelledError):
+        run(calling)
+
+
+def test_error_of_a_deposed_leader_is_logged(run, client, log_lines):
+    errors = [KeyError("cleanup")]
+
+    async def work(held):
+        if errors:
+            await client.delete(held.key)
+            raise errors.pop()
+
+    run(Election(client, "/elect").lead("ann", work))
+    assert any("work raised KeyError('cleanup')" in line for line in log_lines)
+
+
+def test_discarded_block_logs_why_it_releases_the_lock(member, lock, store, log_lines):
+    async def wait_forever():
+        async with lock:
+            await Deferred()
+
+    Deferred.fromCoroutine(wait_forever())
+    member.advance(11)
+    gc.collect()
+    member.settle()
+    assert store.values("/lock/") == {}
+    (line,) = [line for line in log_lines if "'/lock/" in line]
+    assert "its 'async with' block was discarded" in line
+
+
+def generator():
+    yield
+
+
+async def async_generator():
+    yield
+
+
+def traced(function):
+    @wraps(function)
+    def call():
+        return function()
+
+    return call
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        generator,
+        async_generator,
+        contextmanager(generator),
+        asynccontextmanager(async_generator),
+        partial(contextmanager(generator)),
+        traced(contextmanager(generator)),
+        traced(generator),
+    ],
+)
+def test_lock_rejects_a_function_whose_body_runs_after_the_call(run, lock, function):
+    with pytest.raises(TypeError, match="around the loop or block"):
+        run(lock(function)())
+
+
+def test_lock_accepts_inline_callbacks_and_a_lazy_result(run, lock):
+    @lock
+    @inlineCallbacks
+    def count_holders():
+        return len((yield lock.contenders()))
+
+    assert run(count_holders()) == 1
+    assert list(run(lock(lambda: (it for it in "ab"))())) == ["a", "b"]
