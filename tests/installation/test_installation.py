@@ -23,6 +23,11 @@ from tests.installation.installations import (
     Installation,
     resolve_lowest_dependencies,
 )
+from tests.integration.clients.contract_checker import (
+    CONTRACT,
+    FLAVOR_NAMES,
+    check_contract,
+)
 from tests.support import lock_contender
 from tests.support.distributions import built, copy_project
 from tests.support.pages import ROOT
@@ -163,6 +168,8 @@ def check_locks(installation):
     for kind in lock_contender.KINDS:
         output = installation.run("python", lock_contender.__file__, kind, *connection)
         assert output == lock_contender.EXPECTED_OUTPUT, kind
+    for flavor in FLAVOR_NAMES:
+        check_contract(installation.run("python", CONTRACT, flavor, *connection))
 
 
 def check_password_login(installation):
