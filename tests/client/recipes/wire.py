@@ -41,6 +41,7 @@ class Wire:
     :ivar methods: the v3 method of each request so far.
     :ivar received_bytes: the size of all responses so far, except those of watches.
     :ivar outage: a fault for all requests, or None.
+    :ivar broken: a fault for all requests of a method, by its name.
     :ivar delay_seconds: the time that a request without a fault takes to arrive.
     """
 
@@ -52,6 +53,7 @@ class Wire:
         self.methods = []
         self.received_bytes = 0
         self.outage = None
+        self.broken = {}
         self.delay_seconds = 0
 
     def plan(self, *faults, skip=0):
@@ -75,7 +77,7 @@ class Wire:
 
     def request(self, method, url, **options):
         name = url.partition("/v3/")[2]
-        fault = self._planned.pop(len(self.methods), self.outage)
+        fault = self._planned.pop(len(self.methods), self.broken.get(name, self.outage))
         self.methods.append(name)
 
         def send(_=None):
@@ -96,6 +98,8 @@ class Wire:
             case "deny":
                 error = {"message": "etcdserver: permission denied", "code": 7}
                 return succeed(_Canned(403, json.dumps(error).encode()))
+            case "buffer body":
+                return succeed(FakeResponse(200, {}))
             case "garble":
                 return succeed(_Canned(200, b"hello"))
             case "lose response" if name != "watch":
