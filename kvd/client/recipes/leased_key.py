@@ -41,6 +41,7 @@ class LeasedKey(KeyRenewal):
     to it or revoke it. In particular, a write that got no response may still arrive.
     Revoking the lease both undoes that write and prevents it.
 
+    :param path: the path of the recipe that the key belongs to.
     :ivar lease_id: the lease, or 0 if this object does not own one.
     :ivar revision: the revision at which the key was written.
     :ivar undo: reverts the owner's other writes, just before the key is removed.
@@ -49,6 +50,7 @@ class LeasedKey(KeyRenewal):
     _missing_reason = "the key expired or was deleted"
 
     _client: v3.Client
+    _path: str
     lease_id: int = attrs.field(default=0, init=False)
     revision: int = attrs.field(default=0, init=False)
     undo: v3.Txn | None = attrs.field(default=None, init=False)
@@ -112,6 +114,18 @@ class LeasedKey(KeyRenewal):
             self._client.leases.put_back(self.lease_id, self._ttl, self.renewed_seconds)
             self.lease_id = 0
 
+    async def remove(self) -> None:
+        """Remove the key, and remember it as abandoned for as long as that may help."""
+        abandoned = self._client.abandoned_keys
+        abandoned.add(self, self._path, self.lease_id)
+        try:
+            await super().remove()
+        except ClientError as problem:
+            if not is_no_response_error(problem):
+                abandoned.discard(self)
+            raise
+        abandoned.discard(self)
+
     @property
     def _ttl(self) -> int:
         return self._ttl_settings.ttl
@@ -154,11 +168,12 @@ class LeasedKey(KeyRenewal):
 
 async def attempt_with_key(
     client: v3.Client,
+    path: str,
     settings: TtlSettings,
     attempt: Callable[[LeasedKey], Awaitable[T]],
 ) -> T:
     """Call ``attempt`` with a new leased key, and remove the key if that fails."""
-    key = LeasedKey(client.retries, settings, client)
+    key = LeasedKey(client.retries, settings, client, path)
     await key.take_lease()
     try:
         return await attempt(key)
@@ -228,6 +243,8 @@ class RecipeWithLeasedKeys:
     ) -> Deferred[T]:
         """Repeat ``attempt`` with a new key, through outages and lost keys."""
         retries = self._client.retries
-        once = partial(attempt_with_key, self._client, self._ttl_settings, attempt)
+        once = partial(
+            attempt_with_key, self._client, self._path, self._ttl_settings, attempt
+        )
         repeat = partial(retries.until_response, once, retry_if=is_transient)
         return retries.until_closed(repeat)
