@@ -90,6 +90,14 @@ def test_loop_over_observer_exits_when_it_is_closed(member, run, election):
     assert (run(looping), seen) == (None, [None])
 
 
+def test_loop_over_observer_ignores_a_plain_result(member, run, election):
+    observer = election.observe()
+    looping = observer.each(str)
+    member.settle()
+    observer.close()
+    assert run(looping) is None
+
+
 def test_observer_closed_before_start_sends_no_request(run, election, wire):
     observer = election.observe()
     observer.close()
