@@ -339,3 +339,13 @@ def test_unusable_saved_position_is_rejected(run, topic, store, value, why):
     store.put(POSITION, value)
     with pytest.raises(PositionLost, match=why):
         run(topic.durable("billing").next())
+
+
+@pytest.mark.parametrize("is_durable", [False, True])
+def test_subscription_receives_a_message_from_before_its_first_call(
+    run, topic, is_durable
+):
+    run(topic.publish("old"))
+    subscription = topic.durable("billing") if is_durable else topic.subscribe()
+    run(topic.publish("new"))
+    assert run(subscription.next()).text == "new"
