@@ -360,6 +360,27 @@ def test_request_with_an_empty_response_body_stops_counting_as_in_flight_at_once
     assert (reply.code, loads[0].in_flight) == (204, 0)
 
 
+@pytest.mark.parametrize(
+    ("location", "url", "is_authorized"),
+    [
+        ("/new?a=b#top", "http://10.0.0.1:80/new?a=b", True),
+        ("http://10.0.0.2:80/new", "http://10.0.0.2:80/new", True),
+        ("http://10.0.0.1:8080/new", "http://10.0.0.1:8080/new", False),
+        ("//example.com/new", "http://example.com/new", False),
+    ],
+)
+def test_redirect_keeps_the_authorization_only_within_the_service(
+    cluster, agent, network, location, url, is_authorized
+):
+    HTTPClient(agent).get("service://web/old", auth=("a", "b"), reactor=cluster.clock)
+    respond_with_listing(
+        cluster, node("w1", 7, "10.0.0.1:80"), node("w2", 8, "10.0.0.2:80")
+    )
+    network.last.send_headers(302, Location=location)
+    assert network.last.url == url
+    assert network.last.headers.hasHeader("Authorization") == is_authorized
+
+
 def test_relative_redirect_goes_to_the_same_instance(cluster, agent, network):
     client = HTTPClient(agent)
     pending = client.get("service://web/old?a=b", reactor=cluster.clock)
