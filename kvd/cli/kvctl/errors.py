@@ -38,7 +38,7 @@ _REJECTED_CERTIFICATE: Final = (
 _HINTS: Final = {
     "connection refused": "check that a member is running, and serves clients there",
     "does not resolve": "check the spelling of the host name",
-    "no connection within": "check the address, and any firewall on the way",
+    "no connection within": "check the address, DNS, and any firewall on the way",
     "no response within": "the member may be overloaded or paused, or lack a quorum; "
     "run kvctl check, or raise --timeout and --total-timeout",
     "no leader": _QUORUM,
