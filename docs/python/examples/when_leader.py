@@ -17,7 +17,7 @@ from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import Logger, globalLogBeginner, textFileLogObserver
 
-from kvd.client import Limits, use_monotonic_clock
+from kvd.client import Limits, LockLost, use_monotonic_clock
 from kvd.client.recipes import Election
 from kvd.client.v3 import Client
 
@@ -66,8 +66,11 @@ class WhenLeader(Service):
     async def _run(self):
         while self.running:
             try:
-                held = await self._wait(self._election.campaign(self.name))
-                await self._lead(held)
+                # The block resigns only after the service has stopped.
+                async with await self._wait(self._election.campaign(self.name)) as held:
+                    await self._lead(held)
+            except LockLost:
+                continue  # the client has logged the loss
             except CancelledError:
                 await self._election.withdrawn()
             except Exception:  # noqa: BLE001 -- the service may raise anything
@@ -86,17 +89,14 @@ class WhenLeader(Service):
         try:
             await self._serve(held)
         finally:
-            # Resign only now, so that the next leader starts after the service stopped.
             watchdog.stop()
             kill_after(0)
-            await held.release()
 
     async def _serve(self, held):
         service = self._make_service(held.token)
         try:
             service.startService()
-            why = await self._wait(held.when_lost())
-            _log.warn("lost leadership: {why}", why=why)
+            await self._wait(held.when_lost())
         finally:
             await maybeDeferred(service.stopService)
 

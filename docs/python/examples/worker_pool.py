@@ -17,7 +17,6 @@ run twice if its worker is wrongly presumed dead, but only one result is stored.
 from __future__ import annotations
 
 import argparse
-import contextlib
 import sys
 from functools import partial
 
@@ -45,17 +44,14 @@ class Worker:
         """Run until canceled, or until an error occurs that cannot be retried."""
         registry = ServiceRegistry(self._client, "/pool", ttl=TTL)
         election = Election(self._client, "/pool-leader", ttl=TTL)
-        registration = None
         try:
-            registration = await registry.register("workers", self._name, "nowhere:0")
-            working = Deferred.fromCoroutine(self._repeat(self._work))
-            leading = election.lead(self._name, self._lead)
-            await gatherResults([working, leading], consumeErrors=True)
+            async with await registry.register("workers", self._name, "nowhere:0"):
+                working = Deferred.fromCoroutine(self._repeat(self._work))
+                leading = election.lead(self._name, self._lead)
+                await gatherResults([working, leading], consumeErrors=True)
         except FirstError as error:
             error.subFailure.raiseException()
         finally:
-            if registration is not None:
-                await registration.stop()
             await election.withdrawn()
 
     async def _lead(self, held):
@@ -123,8 +119,7 @@ class Worker:
 
     async def _change(self, path, revision):
         """Wait for the first change under the path after the given revision."""
-        watch = self._client.watch(prefix(path), after=revision)
-        with contextlib.closing(watch):
+        async with self._client.watch(prefix(path), after=revision) as watch:
             await watch.next()
 
     def _say(self, text):

@@ -30,7 +30,7 @@ def test_documented_fragment_runs(member, run, client, fragment):
     run(registry.register("web", "web-0", f"127.0.0.1:{port.getHost().port}"))
     names = {
         **vars(recipes),
-        **dict.fromkeys(["stop_working", "check", "changed"], lambda *_: None),
+        **dict.fromkeys(["check", "changed"], lambda *_: None),
         "client": client,
         "registry": registry,
         "json": json,
