@@ -111,6 +111,7 @@ async def call_while_held(
     that swallows the cancellation. The key remains until the caller releases it.
 
     :raises kvd.client.LockLost: the lock was lost, and the caller did not cancel.
+    :raises CancelledError: the caller canceled, even if the function then returned.
     """
 
     async def call() -> T:
@@ -137,7 +138,8 @@ async def call_while_held(
     error = outcome.value if isinstance(outcome, Failure) else None
     lost = held.error_if_lost()
     if is_canceled:
-        if is_cancellation(error) or (lost is not None and error is None):
+        # A result would be that of unfinished work, or of work without the lock.
+        if error is None or is_cancellation(error):
             raise CancelledError from error
     elif lost is not None and isinstance(error, Exception | None):
         raise lost from error

@@ -9,11 +9,13 @@ from types import SimpleNamespace
 
 import pytest
 from treq.client import HTTPClient
+from twisted.internet.defer import Deferred
 from twisted.web.client import Agent
 from twisted.web.pages import notFound
 from twisted.web.server import Site
 
 from kvd.client import recipes
+from tests.client.recipes.wire import cancel
 
 PAGE = Path(__file__).parents[3] / "docs/python/recipes.rst"
 FRAGMENTS = re.findall(r"::\n\n((?:    .*\n|\n)+)", PAGE.read_text())
@@ -44,3 +46,24 @@ def test_documented_fragment_runs(member, run, client, fragment):
     code = compile(source, PAGE, "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
     if (coroutine := eval(code, names)) is not None:
         run(coroutine)
+
+
+def test_documented_route_keeps_its_lock_when_it_is_canceled(member, client, store):
+    (fragment,) = [it for it in FRAGMENTS if "def sell_route" in it]
+    thread = Deferred()
+    names = {
+        "Deferred": Deferred,
+        "Lock": recipes.Lock,
+        "client": client,
+        "deferToThread": lambda _: thread,
+        "update_stock": None,
+    }
+    exec(textwrap.dedent(fragment), names)
+    response = names["sell_route"](None)
+    member.settle()
+    cancel(response)
+    member.settle()
+    assert store.values("/locks/stock/")
+    thread.callback("sold")
+    member.settle()
+    assert not store.values("/locks/stock/")

@@ -139,6 +139,7 @@ def test_checking_is_held_after_a_pause_does_not_use_up_the_cancellation(
             await sleep(1)
             suspend(monkeypatch, client, 28)
             assert not held.is_held
+            await held.when_lost()
             try:
                 await Deferred()
             finally:
@@ -153,16 +154,43 @@ def test_checking_is_held_after_a_pause_does_not_use_up_the_cancellation(
 def test_canceling_lead_stops_a_loop_that_swallows_the_cancellation(
     member, run, client, sleep, store, losses
 ):
+    keys = []
+
     async def work(held):
         while held.is_held:
             await DeferredList([sleep(1)], consumeErrors=True)
-        return await client.get(held.key)
+        keys.append(await client.get(held.key))
 
     leading = Election(client, "/elect").lead("ann", work)
     member.advance(3)
     leading.cancel()
-    assert run(leading) is not None, "the key must remain until the work has stopped"
+    with pytest.raises(CancelledError):
+        run(leading)
+    assert keys[0] is not None, "the key must remain until the work has stopped"
     assert (store.values("/elect/"), losses()) == ({}, [])
+
+
+def test_canceled_lead_does_not_succeed_if_its_work_awaits_the_loss(
+    member, run, client
+):
+    leading = Election(client, "/elect").lead("ann", lambda held: held.when_lost())
+    member.settle()
+    leading.cancel()
+    with pytest.raises(CancelledError):
+        run(leading)
+
+
+def test_renewal_does_not_take_a_slow_done_for_a_loss(
+    member, run, client, wire, losses
+):
+    run(Queue(client, "/q").put("a"))
+    claim = run(Queue(client, "/q").take())
+    member.advance(9)
+    wire.plan("lose response", "pause")
+    finishing = claim.done()
+    member.advance(2)
+    wire.resume()
+    assert (run(finishing), losses()) == (None, [])
 
 
 def test_function_that_swallows_a_loss_and_its_cancellation_does_not_succeed(
