@@ -19,7 +19,7 @@ from twisted.internet.task import deferLater
 
 from kvd.client import LockLost
 from kvd.client.recipes import ClaimLost, Election, Lock, Queue
-from tests.client.recipes.wire import FAULTS, suspend
+from tests.client.recipes.wire import FAULTS, cancel, suspend
 
 
 @pytest.fixture
@@ -191,6 +191,16 @@ def test_renewal_does_not_take_a_slow_done_for_a_loss(
     member.advance(2)
     wire.resume()
     assert (run(finishing), losses()) == (None, [])
+
+
+def test_renewal_notices_a_loss_after_a_canceled_done(member, run, client, wire, store):
+    run(Queue(client, "/q").put("a"))
+    claim = run(Queue(client, "/q").take())
+    wire.plan("pause")
+    cancel(claim.done())
+    store.delete(claim.key)
+    member.advance(11)
+    assert not claim.is_held
 
 
 def test_function_that_swallows_a_loss_and_its_cancellation_does_not_succeed(

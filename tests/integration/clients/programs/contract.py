@@ -253,6 +253,12 @@ class Canceled(Case):
         return "canceled", True
 
 
+class CanceledInVain(Canceled):
+    def expected(self):
+        succeeds = self.flavor.promises("swallows the caller's cancellation")
+        return "done" if succeeds else "canceled", True
+
+
 class LostAndCanceled(Canceled):
     ttl = TTL
 
@@ -276,6 +282,8 @@ def cases():
     for event, style in itertools.product([Canceled, LostAndCanceled], STYLES[1:3]):
         yield event, "lock", "decorator", style
         yield event, "election", "lead", style
+    yield CanceledInVain, "lock", "decorator", "swallow"
+    yield CanceledInVain, "election", "lead", "swallow"
 
 
 # -- The other rows of the table of differences ----------------------------------------
