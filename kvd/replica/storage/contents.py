@@ -19,21 +19,16 @@ from kvd.replica.storage.data_dir import (
     storage_error_from,
 )
 from kvd.replica.storage.live_view import LiveDataDirView
-from kvd.replica.storage.recovery import NO_SNAPSHOT, reconcile_snapshot_with_wal
-from kvd.replica.storage.replay import WalReplay
+from kvd.replica.storage.recovery import NO_SNAPSHOT, WalFiles, replay_and_check
 from kvd.replica.storage.second_wal import (
-    check_second_wal,
     recorded_wal_position,
-    reject_stale_wal,
 )
-from kvd.replica.storage.segments import list_segments
 from kvd.replica.storage.snapshots import (
     READ_BYTES_MAX,
     SnapshotFile,
     check_snapshot_file,
     read_snapshot_chunk,
 )
-from kvd.replica.storage.tail import last_synced_position
 
 ATTEMPTS_MAX: Final = 100
 PAUSE_SECONDS: Final = 0.1
@@ -177,24 +172,15 @@ def _assemble_contents(
         if file is not None:
             newest = file
             break
-    notes += yield from check_second_wal(disk, data, identity, newest)
-    segments = list_segments(data.wal_dir, view.log)
-    if not segments:
-        raise StorageError("the WAL is missing", path=data.wal_dir)
-    replay = WalReplay(
-        view,
-        data.wal_dir,
-        identity,
-        segments,
-        snapshot_index=newest.meta.index,
-        synced_position=last_synced_position(view.log),
+    files = WalFiles(
+        reader=view,
+        names=view.log,
+        recorded=recorded,
         writable=None,
+        missing_error=StorageError("the WAL is missing", path=data.wal_dir),
+        is_pending=view.has_next_segment,
     )
-    yield from replay.run()
-    if replay.next_segment_path and not view.has_next_segment(replay.next_segment_path):
-        raise StorageError("this WAL segment is missing", path=replay.next_segment_path)
-    reject_stale_wal(data, replay, recorded)
-    reconcile_snapshot_with_wal(newest, replay, data.snap_dir, notes)
+    replay, _ = yield from replay_and_check(disk, data, identity, newest, files, notes)
     return DataDirContents(
         identity=identity,
         backup_of=data.backup_of,
