@@ -19,6 +19,7 @@ from twisted.logger import Logger
 from kvd.config import Config
 from kvd.errors import ExpectedByPeer
 from kvd.net.client_core import is_loopback_url
+from kvd.replica.transport.commands import ConnectionPurpose
 from kvd.replica.transport.inbound_connection import HelloFields
 from kvd.replica.transport.settings import PeerSettings
 
@@ -64,6 +65,15 @@ async def listen_for_peers(
 
 
 def _describe_expectation(hello: HelloFields) -> str:
+    if hello.purpose is ConnectionPurpose.BOOTSTRAP:
+        return (
+            f"member {hello.member_id:x}, connecting from {hello.address}, is waiting "
+            "to start a cluster with a member at this address, but this member has no "
+            "data and would create a second cluster. If that member was restored, "
+            "restore the same backup here, and check that data-dir names the result "
+            "(docs/operations/disaster-recovery.rst, Restoring on every member). "
+            "Otherwise, give both members the same initial-cluster"
+        )
     return (
         f"member {hello.member_id:x} of cluster {hello.cluster_id:x}, connecting from "
         f"{hello.address}, expects member {hello.expected:x} at this address, but this "

@@ -15,7 +15,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from kvd.base.class_logger import ClassLogger
 from kvd.base.reactor import Reactor
-from kvd.bootstrap.agreement import BootstrapAgreement
+from kvd.bootstrap.agreement import MISSING_MEMBER_ADVICE, BootstrapAgreement
 from kvd.bootstrap.directories import storage_settings
 from kvd.bootstrap.discover import (
     InitialMemberDiscovery,
@@ -36,16 +36,24 @@ from kvd.bootstrap.identity import (
 from kvd.bootstrap.join import ClusterJoiner
 from kvd.bootstrap.option_checks import bootstrap_problems
 from kvd.bootstrap.peer_url_check import PeerUrlCheck, resolve_host
+from kvd.bootstrap.restored import (
+    RESTORED_MEMBER_ADVICE,
+    RestoredPeerCheck,
+    configured_peers,
+    save_own_bump,
+)
 from kvd.bootstrap.sole_member import listen_for_peers, listening_seconds
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.listeners.listeners import ListenerGroup
 from kvd.replica.storage.data_dir import Identity
+from kvd.replica.storage.directory_identity import DirectoryIdentity
 from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.bootstrap_transport import BootstrapTransport
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.settings import PeerIdentity
+from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.directory_ids import UNKNOWN, InitialMembers
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.members import MemberRecord, derive_member_id
@@ -58,20 +66,7 @@ class Bootstrap:
     """
     Determines a member's identity and Raft log once its storage is open.
 
-    The first case that matches applies::
-
-        the data directory has a Raft log or a snapshot:
-            kvd restore created it       -> become the only member
-            force-new-cluster is set     -> become the only member
-            the directory is a backup    -> refuse to start
-            otherwise                    -> recover
-        an earlier join was interrupted  -> resume it, regardless of the options
-        otherwise, after running discovery if it is configured:
-            the cluster state is existing -> join, if the cluster lists this member
-            there are other initial members -> wait for all of them, then bootstrap,
-                                             unless one reports that data was lost
-            otherwise                    -> bootstrap a single-member cluster, unless
-                                             a running cluster dials this member
+    The table in ``docs/design/startup.rst`` lists the cases.
 
     :param derive_member_id: computes a member ID from peer URLs and the cluster token.
     :param feature_level_max: the highest feature level that this member supports.
@@ -171,6 +166,10 @@ class Bootstrap:
             entries=len(recovered.entries),
             term=recovered.hard_state.term,
         )
+        if recovered.is_restored and not self._config.force_new_cluster:
+            if recovered.is_restored_with_peers:
+                return identity, await self._start_with_restored_peers(opened, identity)
+            await self._wait_until_restored_alone(identity, opened.persistence)
         if await self._should_force_new_cluster(opened):
             return identity, await force_new_cluster(
                 opened,
@@ -184,16 +183,58 @@ class Bootstrap:
                 [describe_unrestored_backup(self._config, recovered.backup_of)]
             )
         if not self._config.listen_peer_urls:
-            members = (await read_membership(opened, self._feature_level_max)).members()
-            if len(members) > 1:
-                raise ConfigError(
-                    "listen-peer-urls: must be set, because this member's cluster has "
-                    f"{len(members)} members"
-                )
+            cluster = await read_membership(opened, self._feature_level_max)
+            self._check_peer_port(cluster.members())
         return identity, InitialLog(
             hard_state=recovered.hard_state,
             snapshot=recovered.snapshot,
             entries=recovered.entries,
+        )
+
+    def _check_peer_port(self, members: Sequence[MemberRecord]) -> None:
+        if len(members) > 1 and not self._config.listen_peer_urls:
+            raise ConfigError(
+                "listen-peer-urls: must be set, because this member's cluster has "
+                f"{len(members)} members"
+            )
+
+    async def _start_with_restored_peers(
+        self, opened: OpenedStorage, identity: Identity
+    ) -> InitialLog:
+        """Wait until all members have restored the same data, and propose a bump."""
+        cluster = await read_membership(opened, self._feature_level_max)
+        self._check_peer_port(cluster.members())
+        await self._agree_with_initial_members(
+            identity, cluster.members(), opened.persistence, is_restored=True
+        )
+        return await save_own_bump(
+            opened,
+            identity.member_id,
+            cluster,
+            self._config,
+            time_ns=self._wall_time_ns(),
+        )
+
+    async def _wait_until_restored_alone(
+        self, identity: Identity, persistence: Storage
+    ) -> None:
+        """Wait while a configured peer has been restored as a sole member too."""
+        config = self._config
+        if not configured_peers(config):
+            return
+        own = MemberRecord(
+            identity.member_id, config.name, config.initial_advertise_peer_urls, ()
+        )
+        transport = self._start_transport_alone(identity, persistence)
+        transport.cluster_info = ClusterInfo(identity.cluster_id, "", (own,))
+        await self._run_cancellable(self._restored_peer_check().wait_until_alone(own))
+
+    def _restored_peer_check(self) -> RestoredPeerCheck:
+        return RestoredPeerCheck(
+            config=self._config,
+            connect=self._connect,
+            clock=self._reactor,
+            on_waiting=self._on_waiting,
         )
 
     async def _should_force_new_cluster(self, opened: OpenedStorage) -> bool:
@@ -344,30 +385,31 @@ class Bootstrap:
         seconds = self._listening_seconds(self._config)
         if not seconds:
             return
-        own_list = InitialMembers(
-            {identity.member_id: UNKNOWN}, self._feature_level_max
-        )
-        transport = self._start_transport(identity, (), own_list, persistence)
+        transport = self._start_transport_alone(identity, persistence)
         # Do not call on_waiting, or twistd would report a successful start.
         await self._run_cancellable(
             listen_for_peers(self._reactor, seconds, lambda: transport.expected_by)
         )
 
+    def _start_transport_alone(
+        self, identity: Identity, persistence: Storage
+    ) -> BootstrapTransport:
+        own = PeerIdentity(identity.member_id, identity.cluster_id, UNKNOWN)
+        own_list = InitialMembers({own.member_id: UNKNOWN}, self._feature_level_max)
+        return self._start_transport(own, (), own_list, persistence)
+
     def _start_transport(
         self,
-        identity: Identity,
+        identity: PeerIdentity,
         members: Sequence[MemberRecord],
         own_list: InitialMembers,
         persistence: Storage,
     ) -> BootstrapTransport:
         """Respond to handshakes on the peer ports until :meth:`finish` is called."""
-        own = identity.member_id
         transport = self._bootstrap_transport = BootstrapTransport(
             connect=self._connect,
             clock=self._reactor,
-            identity=PeerIdentity(
-                own, identity.cluster_id, own_list.directory_ids[own]
-            ),
+            identity=identity,
             urls={record.member_id: record.peer_urls for record in members},
             initial_members=own_list,
             persistence=persistence,
@@ -381,6 +423,8 @@ class Bootstrap:
         identity: Identity,
         members: Sequence[MemberRecord],
         persistence: Storage,
+        *,
+        is_restored: bool = False,
     ) -> InitialMembers:
         """
         Agree with all initial members on their data directories' IDs and a feature
@@ -389,15 +433,7 @@ class Bootstrap:
         This prevents a member that has lost its data from bootstrapping again.
         """
         own = identity.member_id
-        directory = await persistence.directory_identity()
-        # Keep the data directory's stored random ID only if peers may already rely on
-        # it. Otherwise replace it, because it may have been cloned with a machine
-        # image.
-        is_known = (
-            directory.initial_members.directory_ids.get(own) == directory.directory_id
-        )
-        if not is_known:
-            directory = await persistence.reset_directory_identity()
+        directory, is_known = await _choose_directory_identity(own, persistence)
         if len(members) == 1:
             # If the member list is already on disk, an earlier start stored it but
             # stopped before writing the first Raft entries.
@@ -414,7 +450,9 @@ class Bootstrap:
         )
         advertised_id = directory.directory_id if is_known else UNKNOWN
         own_list = InitialMembers({own: advertised_id}, self._feature_level_max)
-        transport = self._start_transport(identity, members, own_list, persistence)
+        hello_id = directory.directory_id if is_restored else advertised_id
+        peer_identity = PeerIdentity(own, identity.cluster_id, hello_id)
+        transport = self._start_transport(peer_identity, members, own_list, persistence)
 
         async def save_and_announce(bootstrap_list: InitialMembers) -> None:
             await persistence.save_initial_members(bootstrap_list)
@@ -423,16 +461,41 @@ class Bootstrap:
         agreement = BootstrapAgreement(
             bootstrap_list=own_list,
             directory_id=directory.directory_id,
-            others={
-                record.member_id: f"{name} at {','.join(record.peer_urls)}"
-                for (name, _), record in zip(
-                    self._config.initial_cluster, members, strict=True
-                )
-                if record.member_id != own
-            },
+            others=self._describe_peers(own, members),
             query=transport.query_state,
             persist=save_and_announce,
             on_waiting=self._on_waiting,
             clock=self._reactor,
+            advice=RESTORED_MEMBER_ADVICE if is_restored else MISSING_MEMBER_ADVICE,
         )
+        if is_restored:
+            check = self._restored_peer_check()
+            return await self._run_cancellable(check.agree(agreement))
         return await self._run_cancellable(agreement.agree())
+
+    def _describe_peers(
+        self, own: int, members: Sequence[MemberRecord]
+    ) -> dict[int, str]:
+        """Return the other members' names and URLs for the server log, by member ID."""
+        names = {min(urls): name for name, urls in self._config.initial_cluster}
+        return {
+            record.member_id: f"{names.get(min(record.peer_urls), 'the member')} at "
+            f"{','.join(record.peer_urls)}"
+            for record in members
+            if record.member_id != own
+        }
+
+
+async def _choose_directory_identity(
+    member_id: int, persistence: Storage
+) -> tuple[DirectoryIdentity, bool]:
+    """
+    Return the data directory's identity, and whether peers may already rely on it.
+
+    If they cannot, its random ID is replaced, because it may have been cloned with a
+    machine image.
+    """
+    directory = await persistence.directory_identity()
+    if directory.initial_members.directory_ids.get(member_id) == directory.directory_id:
+        return directory, True
+    return await persistence.reset_directory_identity(), False

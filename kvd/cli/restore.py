@@ -13,6 +13,7 @@ from typing import Final
 import attrs
 import click
 
+from kvd.base.gocompat.urls import parse_address
 from kvd.cli.kvctl.command import CliCommand, Context
 from kvd.cli.kvctl.commands.backup import load, source_from_flags
 from kvd.cli.kvctl.commands.table import SOURCE_OPTIONS
@@ -20,9 +21,10 @@ from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.flags import PATH, argument, flag, integer, option
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
-from kvd.config import BUMP_REVISION_MAX
-from kvd.config.values import AutoOrInteger
+from kvd.config import BUMP_REVISION_MAX, Config
+from kvd.config.values import AutoOrInteger, InitialCluster
 from kvd.errors import ArchiveError, StorageError, UpgradeRequired
+from kvd.features.backup.new_cluster import NewCluster
 from kvd.features.backup.planner import LATEST, RecoveryTarget
 from kvd.features.backup.restore import create_data_dir
 from kvd.replica.storage.data_dir import StorageSettings
@@ -48,10 +50,10 @@ _PARAMETERS: Final = (
     option("--data-dir", "An empty or new directory that is not a mount point.", PATH),
     option("--bump-revision", "Revisions to skip; 0 keeps the history.", str, "auto"),
     option("--wal-dir", "An empty or new directory for the WAL.", PATH),
-    option("--name", "The member's name, for the start command that is printed."),
-    option("--initial-advertise-peer-urls", "Its peer URLs, for the same command."),
-    option("--initial-cluster", "As in etcdutl, but with one member only."),
-    option("--initial-cluster-token", "Ignored. The new cluster gets a random ID."),
+    option("--name", "This member's name in --initial-cluster."),
+    option("--initial-advertise-peer-urls", "Its peer URLs, for the start command."),
+    option("--initial-cluster", "All members, if you restore on each of them."),
+    option("--initial-cluster-token", "The same on all members, or omitted."),
     option("--initial-memory-map-size", "Ignored.", integer),
     flag("--mark-compacted", "Always in effect. Accepted for etcdutl compatibility."),
 )
@@ -63,8 +65,9 @@ _EPILOG: Final = """
     from etcdctl snapshot save, or member/snap/db of an etcd that was shut down
     cleanly. (If etcd was killed, its last writes are only in its WAL.)
 
-    Restore only one member. Start it as usual, then add the others. Its first start
-    raises the revision above any that clients may hold, and compacts the history.
+    Restore the same SOURCE on every member of --initial-cluster, and start them all.
+    Without that flag, restore only one member, start it, and add the others. The first
+    start raises the revision above any that clients may hold, and compacts the history.
 """
 
 
@@ -90,7 +93,8 @@ def run(context: Context) -> None:
             f"kvd: data-dir: {data_dir} is a mount point, which restore cannot "
             "replace; use a subdirectory of it",
         )
-    member = _member_flags(context)
+    cluster = _new_cluster(context)
+    member = _member_flags(context, cluster)
     wal_dir = context.string_flag("wal-dir") and os.path.abspath(
         context.string_flag("wal-dir")
     )
@@ -105,7 +109,7 @@ def run(context: Context) -> None:
         timeline = context.string_flag("timeline")
         backup = load(context, attrs.evolve(source, target=target, timeline=timeline))
         settings = StorageSettings(data_dir=data_dir, wal_dir=wal_dir)
-        create_data_dir(backup, settings, bump)
+        create_data_dir(backup, settings, bump, cluster)
     except (ArchiveError, StorageError, UpgradeRequired) as error:
         raise CommandError(f"kvd: {error}") from None
     except OSError as error:
@@ -120,7 +124,12 @@ def run(context: Context) -> None:
     context.print_lines(
         f"restored {backup.describe()}", f"start it with: {shlex.join(start + member)}"
     )
-    if "--listen-peer-urls" not in member:
+    if cluster.has_peers:
+        context.print_lines(
+            f"the cluster serves clients once all {len(cluster.members)} members have "
+            "restored this backup and are running"
+        )
+    elif "--listen-peer-urls" not in member:
         context.print_lines(
             "add the member's usual options, since others can join only if it has a "
             "peer URL"
@@ -162,29 +171,37 @@ def _recovery_target(context: Context) -> RecoveryTarget:
     return RecoveryTarget("time_ns", elapsed // timedelta(microseconds=1) * 1000)
 
 
-def _member_flags(context: Context) -> list[str]:
+def _new_cluster(context: Context) -> NewCluster:
     """
-    Return the flags that start the member under the given name and peer URLs.
+    Return the cluster that the flags describe, which may list no member.
 
-    :raises CommandError: ``initial-cluster`` follows etcd's procedure of restoring on
-        every member, each of which would become its own cluster.
+    :raises CommandError: ``initial-cluster`` is invalid, or lacks this member.
     """
-    items = filter(
-        None, map(str.strip, context.string_flag("initial-cluster").split(","))
-    )
-    pairs = [item.partition("=") for item in items]
-    names = {name for name, _, _ in pairs}
-    if len(names) > 1:
+    text, name = context.string_flag("initial-cluster"), context.string_flag("name")
+    try:
+        members = dict(InitialCluster().parse(text)) if text else {}
+    except ValueError as error:
+        raise CommandError(f"kvd: initial-cluster: {error}") from None
+    addresses = [parse_address(url) for urls in members.values() for url in urls]
+    if len(set(addresses)) < len(addresses):
+        raise CommandError("kvd: initial-cluster: each peer URL may appear only once")
+    if len(members) > 1 and name not in members:
         raise CommandError(
-            f"kvd: initial-cluster lists {len(names)} members, but kvd restores only "
-            "one. Restore on one machine without --initial-cluster, start that member "
-            "as usual, then add the others with empty data directories "
-            "(etcdctl member add). They receive the data from the first member."
+            "kvd: name: expected this member's name in initial-cluster, one of "
+            f"{', '.join(members)}"
         )
-    name = context.string_flag("name") or "".join(names)
-    flags = ["--name", name] if name else []
+    token = context.string_flag("initial-cluster-token")
+    return NewCluster.from_token(
+        name or "".join(members), members, token or Config().initial_cluster_token
+    )
+
+
+def _member_flags(context: Context, cluster: NewCluster) -> list[str]:
+    """Return the flags that start the member under the given name and peer URLs."""
+    flags = ["--name", cluster.name] if cluster.name else []
+    first_urls = next(iter(cluster.members.values()), ())
     urls = context.string_flag("initial-advertise-peer-urls") or ",".join(
-        url for _, _, url in pairs
+        cluster.members.get(cluster.name, first_urls)
     )
     if urls:
         listen = ",".join(dict.fromkeys(map(_listen_url, urls.split(","))))

@@ -443,14 +443,52 @@ def test_restore_accepts_etcdutl_flags_for_a_single_member(shell):
     assert any(wal.iterdir())
 
 
-def test_restore_with_several_initial_members_fails_and_explains_what_to_do_instead(
-    shell,
-):
+MEMBERS = "--initial-cluster=a=http://a:1,b=http://b:1"
+
+
+def restore_member(shell, name, *flags):
+    target = shell.directory / name
+    words = f"--data-dir={target}", f"--name={name}", MEMBERS, *flags
+    assert shell.run(shell.file, *words) == 0
+    settings_ = StorageSettings(data_dir=str(target))
+    contents = finished(read_contents(RealDisk(), settings_, pause=lambda _: None))
+    contents.close()
+    return contents
+
+
+def test_members_that_restore_the_same_snapshot_share_a_cluster(shell):
+    a, b = (restore_member(shell, name) for name in "ab")
+    assert a.identity.cluster_id == b.identity.cluster_id
+    member_ids = sorted([a.identity.member_id, b.identity.member_id])
+    assert sorted(a.snapshot.meta.configuration.voters) == member_ids
+    assert "--name b --initial-advertise-peer-urls http://b:1" in shell.out
+
+
+def test_members_that_restore_with_different_tokens_are_in_different_clusters(shell):
+    a = restore_member(shell, "a")
+    b = restore_member(shell, "b", "--initial-cluster-token=other")
+    assert a.identity.cluster_id != b.identity.cluster_id
+
+
+def test_earlier_releases_take_one_of_several_restored_members_for_a_backup(shell):
+    """They refuse to start on a backup, unless it is one of the member itself."""
+    contents = restore_member(shell, "a")
+    assert contents.backup_of not in {None, contents.identity}
+
+
+@pytest.mark.parametrize(
+    ("flags", "error"),
+    [
+        ([MEMBERS], "one of a, b"),
+        ([MEMBERS, "--name=c"], "one of a, b"),
+        ([f"{MEMBERS},c=http://a:1", "--name=a"], "only once"),
+        (["--initial-cluster=a"], "name=url"),
+    ],
+)
+def test_restore_rejects_an_unusable_member_list(shell, flags, error):
     target = shell.directory / "k"
-    members = "--initial-cluster=a=http://a:1,b=http://b:1"
-    assert shell.run(shell.file, "--data-dir", target, members) == 1
-    assert "lists 2 members" in shell.err
-    assert "member add" in shell.err
+    assert shell.run(shell.file, "--data-dir", target, *flags) == 1
+    assert error in shell.err
     assert not target.exists()
 
 

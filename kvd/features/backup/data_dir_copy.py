@@ -32,6 +32,7 @@ from kvd.replica.storage.data_dir import (
     Identity,
     StorageSettings,
     remove_files,
+    restore_marker,
     storage_error_from,
 )
 from kvd.replica.storage.log_state import LogState
@@ -136,19 +137,22 @@ def create_data_dir_from_snapshot(
     entries: Sequence[Entry] = (),
     identity: Identity,
     random_bytes: Callable[[int], bytes],
+    has_peers: bool = False,
 ) -> None:
     """
     Create a data directory from a snapshot, and mark it as restored.
 
     :param chunks: the snapshot's content.
     :param entries: the log after the snapshot, in the snapshot's term.
+    :param has_peers: whether other members restore the same snapshot. The entries then
+        stay uncommitted, because they differ among the members.
     :raises StorageError: the directory is not empty or not writable. No files are left
         behind.
     """
     target = _BackupTarget(disk, settings, random_bytes)
     target.check_empty()
     with target.staging_directories():
-        target.write_snapshot(meta, chunks, entries, identity)
+        target.write_snapshot(meta, chunks, entries, identity, has_peers=has_peers)
 
 
 class _BackupTarget:
@@ -236,6 +240,8 @@ class _BackupTarget:
         chunks: Iterable[bytes],
         entries: Sequence[Entry],
         identity: Identity,
+        *,
+        has_peers: bool,
     ) -> None:
         """Write the snapshot, the WAL and the identity file of a restored member."""
         directory = SnapshotDirectory(self._disk, self._data.snap_dir, keep=0)
@@ -244,9 +250,11 @@ class _BackupTarget:
             draft.append(chunk)
         draft.finish()
         directory.rename_to_final_name(draft)
-        end = HardState(meta.term, vote=NO_MEMBER, commit=meta.index + len(entries))
+        commit = meta.index if has_peers else meta.index + len(entries)
+        end = HardState(meta.term, vote=NO_MEMBER, commit=commit)
         self._write_wal(identity, meta, entries, end)
-        self._data.write_identity(identity, backup_of=identity)
+        marker = restore_marker(identity, has_peers=has_peers)
+        self._data.write_identity(identity, backup_of=marker)
 
     def _write_wal(
         self,

@@ -45,6 +45,20 @@ Progress: TypeAlias = Callable[[int, int | None, str], object]
 _GARBAGE_STEP: Final = 10_000
 
 
+def with_progress(
+    chunks: Iterable[bytes], progress: Progress, step: str
+) -> Iterator[bytes]:
+    """Yield the chunks, and report the start and each further MiB as progress."""
+    progress(0, None, step)
+    done_bytes = reported_mib = 0
+    for chunk in chunks:
+        yield chunk
+        done_bytes += len(chunk)
+        if done_bytes >> 20 > reported_mib:
+            reported_mib = done_bytes >> 20
+            progress(reported_mib, None, step)
+
+
 class ReplayedState:
     """A standalone set of state machines, into which a backup is replayed offline."""
 

@@ -19,7 +19,7 @@ from zlib import crc32
 
 import attrs
 
-from kvd.base.disk import RealDisk
+from kvd.base.disk import Disk, RealDisk
 from kvd.bootstrap.high_water import HighWaterMark
 from kvd.errors import ArchiveError, StorageError
 from kvd.features.backup.data_dir_copy import create_data_dir_from_snapshot
@@ -31,9 +31,10 @@ from kvd.features.backup.encryption import (
     read_key_id,
 )
 from kvd.features.backup.etcd_snapshot import load_etcd_snapshot
+from kvd.features.backup.new_cluster import NewCluster, replace_members
 from kvd.features.backup.origin import Origin, describe_origin, read_origin
 from kvd.features.backup.planner import LATEST, RecoveryTarget
-from kvd.features.backup.replay import Progress, ReplayedState, restore
+from kvd.features.backup.replay import Progress, ReplayedState, restore, with_progress
 from kvd.features.backup.retries import RetryingStore
 from kvd.features.backup.stores import open_store
 from kvd.features.backup.timelines import archive_exists, format_time
@@ -234,28 +235,45 @@ def _encode_header(time_ns: int) -> bytes:
 
 
 def create_data_dir(
-    backup: LoadedBackup, settings: StorageSettings, bump_revision: int | None = None
+    backup: LoadedBackup,
+    settings: StorageSettings,
+    bump_revision: int | None = None,
+    cluster: NewCluster | None = None,
+    *,
+    disk: Disk | None = None,
+    random_bytes: Callable[[int], bytes] = secrets.token_bytes,
+    progress: Progress = lambda *_: None,
 ) -> None:
     """
-    Write a data directory whose first start makes it a new single-member cluster.
+    Write a data directory whose first start makes it a member of a new cluster.
 
     :param settings: absolute paths of new or empty directories that can be renamed.
     :param bump_revision: the revisions to skip, or None to derive them from the age.
+    :param cluster: if it has several members, they replace those of ``backup.state``.
+        Otherwise, the first start makes this member the only one.
     :raises StorageError: a directory is not empty or not writable. No files remain.
     """
+    if cluster is not None and cluster.has_peers:
+        identity = replace_members(backup.state, cluster, progress)
+    else:
+        identity = Identity(_random_id(), _random_id())
     applier, members = backup.state.applier, backup.state.cluster.members()
     configuration = Configuration(
         voters=frozenset(it.member_id for it in members if not it.learner),
         learners=frozenset(it.member_id for it in members if it.learner),
     )
     mark = attrs.evolve(backup.mark, increment=bump_revision)
-    identity = Identity(1 + secrets.randbelow(1 << 63), 1 + secrets.randbelow(1 << 63))
     create_data_dir_from_snapshot(
-        RealDisk(),
+        disk or RealDisk(),
         settings,
         meta=SnapshotMeta(applier.applied_index, 1, configuration),
-        chunks=applier.snapshot(),
+        chunks=with_progress(applier.snapshot(), progress, "writing the snapshot"),
         entries=[mark.as_entry(index=applier.applied_index + 1, term=1)],
         identity=identity,
-        random_bytes=secrets.token_bytes,
+        random_bytes=random_bytes,
+        has_peers=cluster is not None and cluster.has_peers,
     )
+
+
+def _random_id() -> int:
+    return 1 + secrets.randbelow(1 << 63)

@@ -178,7 +178,7 @@ def _assemble_contents(
         recorded=recorded,
         writable=None,
         missing_error=StorageError("the WAL is missing", path=data.wal_dir),
-        is_pending=view.has_next_segment,
+        has_next_segment=view.has_next_segment,
     )
     replay, _ = yield from replay_and_check(disk, data, identity, newest, files, notes)
     return DataDirContents(

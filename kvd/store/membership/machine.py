@@ -176,6 +176,10 @@ class ClusterMachine(V2WriteSourceBase):
             return RejectedChange(RejectionReason.TOO_MANY_LEARNERS, id_)
         return self._store_member(record, "create" if old is None else "update")
 
+    def replace_members(self, records: Iterable[MemberRecord]) -> None:
+        """Give restored data the members of its new cluster, outside any Raft log."""
+        self._members = {record.member_id: record for record in records}
+
     def _store_member(self, record: MemberRecord, action: str) -> MemberRecord:
         self._members[record.member_id] = record
         attributes = {"peerURLs": list(record.peer_urls)}

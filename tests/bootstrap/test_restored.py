@@ -1,0 +1,112 @@
+"""Members that restore a backup form one cluster, or wait and say why."""
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from kvd.errors import ConfigError, ExpectedByPeer
+from tests.bootstrap.growing_cluster import listed
+from tests.bootstrap.restored_cluster import RestoredCluster
+
+
+@pytest.fixture
+def cluster():
+    with RestoredCluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def log():
+    with capturedLogs() as events:
+        yield lambda: "\n".join(map(formatEvent, events))
+
+
+def test_restored_members_serve_once_the_last_one_has_started(cluster, log):
+    cluster.restore(*cluster.hosts)
+    assert cluster.run(*cluster.others) == []
+    assert "m1 at http://10.0.0.1:2380" in log()
+    assert "If a host is gone" in log()
+    assert cluster.run(cluster.first, seconds=5) == cluster.hosts
+    cluster.assert_one_restored_cluster()
+
+
+def test_restored_member_has_its_bump_as_the_only_uncommitted_entry(cluster):
+    """A leader could replicate an earlier entry alone, which would erase a bump."""
+    cluster.restore(*cluster.hosts)
+    cluster.run(*cluster.hosts, seconds=0.9)
+    for host in cluster.hosts:
+        status = host.parts.raft.status()
+        assert status.last_index == status.commit + 1
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+def test_no_member_serves_if_one_has_other_data_or_none(cluster, log, has_data):
+    cluster.restore(*cluster.others)
+    if has_data:
+        cluster.restore(cluster.first, backup=cluster.other_backup)
+    assert cluster.run(*cluster.hosts) == []
+    assert "cluster ID mismatch" in log()
+    assert "has restored different data, is empty" in log()
+    cluster.restore(cluster.first)
+    assert cluster.run(cluster.first, seconds=5) == cluster.hosts
+
+
+def test_empty_member_without_initial_cluster_stops_beside_restored_peers(cluster):
+    cluster.restore(*cluster.others)
+    cluster.first.options = {"initial_cluster": listed(cluster.first)}
+    with pytest.raises(ExpectedByPeer, match="restore the same backup here"):
+        cluster.run(*cluster.hosts)
+
+
+@pytest.mark.parametrize("is_same_backup", [False, True])
+def test_restored_members_wait_for_the_last_old_member(cluster, log, is_same_backup):
+    if is_same_backup:
+        cluster.restore(*cluster.hosts)
+    assert cluster.run(*cluster.hosts, seconds=5) == cluster.hosts
+    old_index = cluster.first.parts.v2.index
+    cluster.restore(*cluster.others)
+    assert cluster.run(*cluster.others) == [cluster.first]
+    assert ("has already started without this data" in log()) == is_same_backup
+    assert "but this member has no data" not in log()
+    cluster.restore(cluster.first)
+    assert cluster.run(cluster.first, seconds=6) == cluster.hosts
+    assert cluster.first.parts.v2.index > old_index + 1000
+    cluster.assert_one_restored_cluster()
+
+
+def test_force_new_cluster_starts_a_restored_member_whose_peer_is_gone(cluster):
+    first, second, _ = cluster.hosts
+    cluster.restore(first, second)
+    cluster.run(first, second, seconds=2)
+    cluster.force_first()
+    assert cluster.run(seconds=3) == [first]
+    second.kill()
+    cluster.grow()
+    cluster.assert_one_restored_cluster()
+
+
+def test_member_that_is_restored_with_peers_needs_a_peer_port(cluster):
+    cluster.restore(cluster.first)
+    with pytest.raises(ConfigError, match="listen-peer-urls: must be set"):
+        cluster.start(cluster.first, listen_peer_urls=())
+
+
+def test_members_that_were_each_restored_alone_wait_for_each_other(cluster, log):
+    cluster.restore(*cluster.hosts, is_alone=True)
+    assert cluster.run(*cluster.hosts, seconds=5) == []
+    assert "m2 and m3 also started without it" in log()
+
+
+def test_member_restored_alone_waits_beside_one_that_already_serves(cluster):
+    cluster.restore(*cluster.hosts, is_alone=True)
+    assert cluster.run(cluster.first, seconds=5) == [cluster.first]
+    assert cluster.run(cluster.others[0], seconds=5) == [cluster.first]
+    cluster.others[0].kill()
+    cluster.grow()
+    cluster.assert_one_restored_cluster()
+
+
+@pytest.mark.parametrize("peers", ["empty", "old"])
+def test_member_restored_alone_ignores_peers_that_were_not_restored(cluster, peers):
+    cluster.run(*(cluster.hosts if peers == "old" else cluster.others), seconds=5)
+    cluster.restore(cluster.first, is_alone=True)
+    assert cluster.first in cluster.run(cluster.first, seconds=5)
