@@ -36,6 +36,7 @@ COUNTED = (
     "failover_checked",
     "quota_checked",
     "watch_resumed",
+    "first_election_crash",
     "graceful_shutdown",
     "crash_at_write",
     "torn_write",

@@ -459,9 +459,12 @@ class Nemesis:
     def fault_force_backup(self) -> Undo | None:
         return no_undo if self.operator.force_backup() else None
 
+    def fault_restore_everywhere(self) -> Undo | None:
+        return no_undo if self.operator.restore_everywhere() else None
 
-FORCED = ("force_survivor", "force_by_mistake", "force_backup")
-"""The ``force-new-cluster`` faults, which occur at most once per simulation."""
+
+FORCED = ("force_survivor", "force_by_mistake", "force_backup", "restore_everywhere")
+"""The faults that create a second cluster, which occur at most once per simulation."""
 
 FAILOVER_FAULTS = ("false_alarm", "late_forwards")
 """Faults that a third of the seeds have in addition to those that they draw."""
