@@ -62,8 +62,8 @@ _EPILOG: Final = """
     directory, or an etcd snapshot. The format is detected.
 
     From etcd, the new directory gets the v3 keys, leases, users and roles. Use a file
-    from etcdctl snapshot save, or member/snap/db of an etcd that was shut down
-    cleanly. (If etcd was killed, its last writes are only in its WAL.)
+    from etcdctl snapshot save. The file member/snap/db needs --skip-hash-check, because
+    the last writes of an etcd that was killed are only in its WAL.
 
     Restore the same SOURCE on every member of --initial-cluster, and start them all.
     Without that flag, restore only one member, start it, and add the others. The first

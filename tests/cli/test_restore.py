@@ -323,9 +323,12 @@ def test_printed_command_listens_on_the_peer_url(shell, flags, url, listen):
     assert shell.out.endswith(f"--listen-peer-urls {listen}\n")
 
 
-def test_database_of_stopped_etcd_is_accepted(shell):
+def test_database_of_stopped_etcd_is_accepted_only_with_skip_hash_check(shell):
     shell.file.write_bytes(DATA)
-    assert shell.run("--data-dir", shell.directory / "k", shell.file) == 0
+    words = "--data-dir", shell.directory / "k", shell.file
+    assert shell.run(*words) == 1
+    assert "not a snapshot. It has no v2 keys" in shell.err
+    assert shell.run(*words, "--skip-hash-check") == 0
 
 
 def test_database_of_running_etcd_is_rejected(shell):

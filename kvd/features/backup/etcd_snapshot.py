@@ -68,14 +68,19 @@ def _state_from_v3_store(v3: V3) -> ReplayedState:
 
 def _verify_checksum(data: mmap.mmap) -> None:
     """
-    Verify the SHA-256 checksum at the end of a snapshot, if it has one.
+    Verify the SHA-256 checksum at the end of a snapshot.
 
-    :raises StorageError: if the file is truncated or the checksum does not match.
+    :raises StorageError: the file is truncated, or the checksum is missing or wrong.
     """
     checksum = hashlib.sha256()
     rest = len(data) % _SECTOR_BYTES
     if not rest:
-        return  # A database file copied from etcd's data directory has no checksum.
+        raise StorageError(
+            "this is a database from etcd's data directory, not a snapshot. It has no "
+            "v2 keys, and lacks etcd's last writes unless this member stopped cleanly, "
+            "after the clients. Use a file from etcdctl snapshot save, or pass "
+            "--skip-hash-check to accept that"
+        )
     if rest != checksum.digest_size:
         raise StorageError("the file is truncated or is not an etcd snapshot")
     size = len(data) - rest

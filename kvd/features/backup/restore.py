@@ -60,7 +60,7 @@ class Source:
     :ivar target: the point to restore from an archive.
     :ivar timeline: the only timeline of an archive to consider, or empty for all.
     :ivar wal_dir: the separate WAL directory of a backup directory, if it has one.
-    :ivar skip_checksum: accept an etcd snapshot whose checksum does not match.
+    :ivar skip_checksum: accept an etcd snapshot whose checksum is missing or wrong.
     :ivar notify: called from any thread with a line, while an archive is being retried.
     """
 

@@ -21,7 +21,7 @@ _BACKUP_KEY: Final = option("--backup-key-file", "The backup's encryption key.",
 SOURCE_OPTIONS: Final = (
     _BACKUP_KEY,
     option("--backup-wal-dir", "The backup's WAL directory, if it is separate.", PATH),
-    flag("--skip-hash-check", "Accept a snapshot whose checksum does not match."),
+    flag("--skip-hash-check", "Accept a snapshot whose checksum is missing or wrong."),
 )
 
 _BACKUP: Final = Group(
