@@ -390,6 +390,7 @@ class Bootstrap:
         await self._run_cancellable(
             listen_for_peers(self._reactor, seconds, lambda: transport.expected_by)
         )
+        transport.reject_etcd_peers()
 
     def _start_transport_alone(
         self, identity: Identity, persistence: Storage
@@ -466,6 +467,7 @@ class Bootstrap:
             persist=save_and_announce,
             on_waiting=self._on_waiting,
             clock=self._reactor,
+            check=(lambda: None) if is_restored else transport.reject_etcd_peers,
             advice=RESTORED_MEMBER_ADVICE if is_restored else MISSING_MEMBER_ADVICE,
         )
         if is_restored:

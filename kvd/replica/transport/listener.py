@@ -18,7 +18,7 @@ from kvd.replica.transport.commands import (
     ConnectionPurpose,
     SnapshotChecksum,
 )
-from kvd.replica.transport.http_queries import respond_to_get
+from kvd.replica.transport.http_queries import is_etcd_raft, respond_to_get
 from kvd.replica.transport.inbound_connection import (
     HelloFields,
     HelloRejection,
@@ -89,6 +89,7 @@ class PeerListener:
         to have a different data directory ID. With None, this is not checked.
     :param version: returns the body of ``/version``, or nothing if it is unknown.
     :param on_hello: called with each Hello, even if it is then rejected.
+    :ivar is_dialed_by_etcd: whether a request of etcd's Raft transport has arrived.
     :ivar handle_status_request: serves ``Survey`` requests. With None, they are
         declined.
     """
@@ -114,6 +115,7 @@ class PeerListener:
 
     def __attrs_post_init__(self) -> None:
         self._running = False
+        self.is_dialed_by_etcd = False
         self._connections: set[InboundConnection] = set()
         self._awaiting_hello: dict[InboundConnection, None] = {}
         self._incoming: dict[int, InboundConnection] = {}
@@ -320,6 +322,7 @@ class PeerListener:
 
     def http_response(self, request: bytes) -> tuple[bytes, bool] | None:
         """Serve ``GET /members`` or ``GET /version``; see :func:`respond_to_get`."""
+        self.is_dialed_by_etcd |= is_etcd_raft(request)
         return respond_to_get(request, self._cluster_info, self._version)
 
     def hello_accepted(self, connection: InboundConnection) -> None:
