@@ -15,6 +15,7 @@ level  features added
 6      append receipts; forwarded proposals that are resent in the same term;
        the revision ceiling
 7      watches that resume before an automatic compaction
+8      the summary of deletions, which extends that to ranges and absent keys
 =====  ======================================================================
 
 A cluster uses the highest level that all of its members support
@@ -58,5 +59,7 @@ REVISION_CEILING: Final = 6
 
 RESUMABLE_WATCHES: Final = 7
 
-NEWEST: Final = 7
+RESUMABLE_RANGE_WATCHES: Final = 8
+
+NEWEST: Final = 8
 """The highest feature level that this release supports."""

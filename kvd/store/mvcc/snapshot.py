@@ -17,9 +17,11 @@ Integers are big-endian. The section is a sequence of items, each of which is
     11 owned lease     id:8 ttl:8 remaining:8 created:8 user
     12 empty revision  a revision bump, which changes no key
     13 auto-compacted  revision:8; see Store.auto_compacted_from
+    14 deletions       unknown_until:8, and for each span of Store.deletions in order,
+                       revision:8 first_length:1 last_length:1 first_key last_key
 
 Kinds 8 to 10 are absent if auth was never configured. Kinds 11 and 12 require feature
-level 5, and kind 13 requires level 7.
+level 5, kind 13 requires level 7, and kind 14 requires level 8.
 """
 
 from __future__ import annotations
@@ -37,6 +39,7 @@ from kvd.errors import InvariantViolated, StorageError
 from kvd.store.mvcc.accounts import Accounts
 from kvd.store.mvcc.alarms import Alarms
 from kvd.store.mvcc.change_log import ChangeLog, ChangeMap, iter_changes
+from kvd.store.mvcc.deletion_summary import DeletionSummary
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.leases import Lease, LeaseOwner, lease_checksum
 from kvd.store.mvcc.ranges import iter_record_batches
@@ -78,6 +81,7 @@ _ROLE_KIND: Final = 10
 _OWNED_LEASE_KIND: Final = 11
 _EMPTY_REVISION_KIND: Final = 12
 _AUTO_COMPACTED_KIND: Final = 13
+_DELETIONS_KIND: Final = 14
 _NO_OP_ITEM: Final = _ITEM.pack(_CHANGE_COUNT_KIND, _COUNT.size) + _COUNT.pack(0)
 # Precomputed snapshot item headers for changes under 1 KiB, indexed by their length.
 _CHANGE_HEADERS: Final = [_ITEM.pack(_CHANGE_KIND, size) for size in range(1024)]
@@ -122,6 +126,8 @@ def encode(state: SnapshotState) -> Iterator[bytes]:
     if store.auto_compacted_from:
         content = _REVISION.pack(store.auto_compacted_from)
         header.append(_encode_item(_AUTO_COMPACTED_KIND, content))
+    if store.deletions is not None:
+        header.append(_encode_item(_DELETIONS_KIND, store.deletions.encode()))
     # Copy the lease table, because leases may be granted or revoked while the snapshot
     # is encoded. A shallow copy is fast even for many leases.
     leases = state.leases.copy()
@@ -450,6 +456,8 @@ def _restore_item(state: SnapshotState, kind: int, content: bytes) -> None:
         state.alarms.active[member_id, alarm] = None
     elif kind == _AUTO_COMPACTED_KIND:
         (state.store.auto_compacted_from,) = _REVISION.unpack(content)
+    elif kind == _DELETIONS_KIND:
+        state.store.deletions = DeletionSummary.decode(content)
     elif kind == _ACCOUNTS_KIND:
         state.accounts.restore_auth_state(content)
     elif kind == _USER_KIND:
@@ -503,6 +511,9 @@ def _restore_deletion(
         # The snapshot deletes a key that it does not contain. That is valid at the
         # compacted revision, where the deleted version may already have been freed.
         store.count_tombstone(change)
+        # This tombstone is in no key's history, so only the summary can reveal it.
+        if store.deletions is not None:
+            store.deletions.add(key, store.log.first)
     else:
         raise StorageError(
             "corrupt v3 snapshot: the history deletes a key that does not exist"

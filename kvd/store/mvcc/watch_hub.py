@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
-from typing import Final
+from collections.abc import Callable, Generator, Hashable
+from typing import Final, NamedTuple
 
 from kvd.errors import WatchersFailed
+from kvd.store.mvcc.idle_proof import IdleProof
 from kvd.store.mvcc.intervals import Interval
 from kvd.store.mvcc.records import key_of, mod_revision_of
 from kvd.store.mvcc.revision_pins import RevisionPin
@@ -37,6 +38,18 @@ Watchers that are fewer than this many revisions behind catch up together.
 The others are grouped by powers of four of that distance, so none waits for a group
 that has more than four times as much history to read.
 """
+
+
+class Resumption(NamedTuple):
+    """
+    How a watcher continues after an automatic compaction without losing an event.
+
+    :ivar changes: the events to deliver first, which are all at its old position.
+    :ivar position: its new position, which is above the compacted revision.
+    """
+
+    changes: list[bytes]
+    position: int
 
 
 class WatchHub:
@@ -117,28 +130,29 @@ class WatchHub:
             return 0
         return max(compacted, self._store.log.first)
 
-    def record_unchanged_since(
+    def is_auto_compacted(self, position: int) -> bool:
+        """
+        True if only automatic compactions have discarded a watcher's position.
+
+        Clients rely on being notified of any other compaction, a restore or an import.
+        """
+        return self._store.is_auto_compacted(position)
+
+    def prove_idle(
         self, key_range: Interval, position: int
-    ) -> bytes | None:
+    ) -> Generator[None, None, Resumption | None]:
         """
-        Return the record which shows that a watcher has lost nothing to compaction.
+        Prove in steps that a watcher has lost no event to automatic compaction.
 
-        That is the version of its only key at the compacted revision, if it was written
-        at or before ``position``. A range has no such proof, because compaction leaves
-        no trace of a deleted key.
-
-        :returns: None also if a client's compaction, a restore or an import discarded
-            ``position``. Clients rely on being told about those.
+        :returns: None if there is any doubt. The watcher must then be canceled.
         """
-        store, (key, end) = self._store, key_range
-        compacted = store.compacted_revision
-        if (
-            end != key + b"\0"
-            or not 0 < store.auto_compacted_from <= position < compacted
-        ):
-            return None
-        record = store.record_at(key, compacted)
-        return None if record is None or mod_revision_of(record) > position else record
+        proof = IdleProof(self._store, key_range, position)
+        while proof.step():
+            yield
+            if proof.store is not self._store:
+                proof = IdleProof(self._store, key_range, position)
+        changes = proof.conclude()
+        return None if changes is None else Resumption(changes, proof.next_revision)
 
     def watch(
         self,

@@ -10,7 +10,7 @@ from twisted.logger import capturedLogs
 from kvd.config import Config
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3.kv.auto_compaction import AutoCompaction
-from kvd.store.membership.feature_level import NEWEST, RESUMABLE_WATCHES
+from kvd.store.membership.feature_level import NEWEST, RESUMABLE_RANGE_WATCHES
 from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf.messages import CompactionRequest, PutRequest, Request
 from tests.support.service_context import service_context
@@ -153,7 +153,7 @@ def test_default_keeps_as_much_history_as_live_data():
         {"auto_compaction_retention": "0"},
         {"auto_compaction_retention": "24h"},
         {"compact_near_quota": False},
-        {"feature_level": RESUMABLE_WATCHES - 1},
+        {"feature_level": RESUMABLE_RANGE_WATCHES - 1},
     ],
 )
 def test_default_history_limit_yields_to_options_and_older_members(options):

@@ -13,10 +13,12 @@ from kvd.frontend.v3.long_responses import SHED_STREAM_ERROR
 from kvd.frontend.v3.watch import responses as watch_responses
 from kvd.frontend.v3.watch import service as watches
 from kvd.frontend.v3.watch.service import PROGRESS_SECONDS
+from kvd.net.admission.principals import Flow, Principal
 from kvd.net.http.exchange import ClientIdentity
 from kvd.store.membership.feature_level import NEWEST, RESUMABLE_WATCHES
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Accounts
+from kvd.store.mvcc.idle_proof import STEP_KEYS, IdleProof
 from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.snapshot import encode_history
 from kvd.store.mvcc.watchers import WatcherGroup
@@ -886,15 +888,17 @@ def test_watch_before_an_automatic_compaction_gets_every_event_or_is_canceled(hi
         restarted.watch(start_revision=start)
         restarted.put(b"a")
         expected = [f"canceled {compacted}"]
-        if start >= last and events[last].startswith("+"):
+        if start > last or (start == last and events[last].startswith("+")):
             expected = [events[last]] * (start == last) + [f"+a{compacted + 1}"]
         assert [text for _, text in restarted.take_responses()][1:] == expected
 
 
 @pytest.mark.parametrize("cause", ["client", "later client", "restore", "old member"])
-def test_watch_of_an_unchanged_key_is_canceled_by_any_other_compaction(harness, cause):
+@pytest.mark.parametrize("end", [b"", b"b"], ids=["key", "prefix"])
+def test_idle_watch_is_canceled_by_any_other_compaction(harness, cause, end):
     harness.put(b"a")
-    compact_automatically(harness, RESUMABLE_WATCHES - (cause == "old member"))
+    level = RESUMABLE_WATCHES - 1 if cause == "old member" else NEWEST
+    compact_automatically(harness, level)
     harness.put(b"other")
     if cause == "restore":
         run_to_completion(harness.v3.bump_revision(100))
@@ -902,7 +906,7 @@ def test_watch_of_an_unchanged_key_is_canceled_by_any_other_compaction(harness, 
         harness.compact(5)
     if cause != "later client":
         compact_automatically(harness)
-    harness.watch(start_revision=3)
+    harness.watch(b"a", end, start_revision=3)
     canceled = f"canceled {harness.v3.revision}"
     assert harness.take_responses() == [(0, "created"), (0, canceled)]
 
@@ -912,15 +916,63 @@ def test_only_watchers_of_unchanged_keys_survive_a_compacted_snapshot(harness):
     harness.watch(b"a")
     harness.watch(b"b")
     harness.watch(b"a", b"c")
+    harness.watch(b"a", b"b")
     for member in (leader, harness) * 2:
-        member.put(b"a", b"b")
+        member.put(b"a", b"a1", b"a2", b"b")
     harness.take_responses()
     leader.delete(b"b")
     compact_automatically(leader)
     install_snapshot(harness, leader)
     harness.put(b"a")
-    expected = [(0, "+a7"), (1, "canceled 6"), (2, "canceled 6")]
+    expected = [(0, "+a7"), (1, "canceled 6"), (2, "canceled 6"), (3, "+a7")]
     assert sorted(harness.take_responses()) == expected
+
+
+@pytest.fixture
+def proving(harness):
+    """A watcher of a large prefix, whose proof has not run yet."""
+    harness.put(*(b"a%d" % number for number in range(3 * STEP_KEYS)))
+    compact_automatically(harness)
+    harness.watch(b"a", b"b", start_revision=3)
+    return harness
+
+
+def test_idle_watch_of_a_large_prefix_gets_its_events_before_any_progress(proving):
+    proving.put(b"a")
+    proving.v3.publish()
+    proving.request_progress()
+    assert proving.take_responses() == [(0, "created"), (0, "+a5")]
+    proving.clock.advance(1)
+    assert proving.take_responses() == [(-1, "progress 5")]
+
+
+def test_watch_that_is_canceled_during_its_proof_gets_nothing_more(proving):
+    proving.cancel(0)
+    proving.put(b"a")
+    assert proving.take_responses() == [(0, "created"), (0, "canceled ")]
+
+
+@pytest.mark.source_only("patches compiled code")
+def test_proofs_of_a_crowd_are_charged_to_it_and_delay_nobody(proving, monkeypatch):
+    scheduler, step, flows = proving.service.scheduler, IdleProof.step, []
+    proving.iterate()
+
+    def record_flow(proof):
+        flows.append(scheduler.current)
+        return step(proof)
+
+    monkeypatch.setattr(IdleProof, "step", record_flow)
+    crowd, other = (Flow(Principal(scheduler.root, name)) for name in "ab")
+    for flow, count in ((crowd, 20), (other, 1)):
+        scheduler.switch_flow(flow)
+        _, proving.call = proving.open()
+        for _ in range(count):
+            proving.watch(b"a", b"b", start_revision=3)
+        scheduler.switch_flow(None)
+    assert not flows
+    proving.iterate()
+    assert (flows.count(crowd), flows.count(other)) == (80, 4)
+    assert other not in flows[10:]
 
 
 def test_compacted_event_waits_for_a_client_that_is_not_reading(harness):
