@@ -37,6 +37,7 @@ def test_all_seeds_pass_and_every_fault_kind_occurs():
         assert tally.rare() == []
         assert tally.reached["availability_checked"]
         assert tally.reached["delays_checked"]
+        assert tally.reached["v3_idle_watch_resumed"]
 
 
 @pytest.mark.parametrize("seed", [3, 16, 1005])

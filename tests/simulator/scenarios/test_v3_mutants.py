@@ -1,14 +1,18 @@
 """Mutation tests for the v3 store and its watchers, which the simulator must detect."""
 
+import pytest
+
 from kvd.frontend.v3.auth.simple_tokens import SimpleTokens
 from kvd.frontend.v3.watch import service as watches
 from kvd.store.mvcc import accounts, machine, ranges, transaction
+from kvd.store.mvcc.deletion_summary import DeletionSummary
+from kvd.store.mvcc.idle_proof import IdleProof
 from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.store import Store, WatcherRetention
 from kvd.store.mvcc.watch_hub import WatchHub
 from kvd.store.mvcc.watchers import NEVER
 from kvd.store.protobuf.messages import WatchResponse
-from tests.simulator.scenarios.mutants_helpers import expect
+from tests.simulator.scenarios.mutants_helpers import expect, expect_in_ordinary_seeds
 from tests.simulator.simulated_member import Tuning
 
 MANY_SNAPSHOTS = Tuning(snapshot_count=10, catchup_entries=0, segment_bytes=1024)
@@ -70,6 +74,18 @@ def test_simulator_finds_compaction_that_cancels_briefly_stalled_watchers(monkey
         members=1,
         faults=("drop",),
         v3=True,
+    )
+
+
+@pytest.mark.parametrize(
+    ("owner", "method"),
+    [(DeletionSummary, "add"), (IdleProof, "_examine")],
+    ids=["deletion", "put"],
+)
+def test_simulator_finds_idle_watch_that_loses_an_event(monkeypatch, owner, method):
+    monkeypatch.setattr(owner, method, lambda *_: None)
+    expect_in_ordinary_seeds(
+        "of idle/.*(due was|was promised all)", lambda plan: plan.has_idle_watches
     )
 
 
