@@ -7,15 +7,18 @@ import random
 import shutil
 import stat
 import subprocess
+from datetime import timedelta
 
 import pytest
 from cryptography import x509
 from twisted.internet.task import Clock
 
 from kvd.net.certificate_names import certificate_hosts
+from kvd.net.tls.generate import generate
 from kvd.net.tls.port import TlsPort
 from kvd.net.tls.settings import TlsSettings
-from tests.net.tls.helpers import TlsSession
+from tests.cli.kvctl.conftest import run_kvctl
+from tests.net.tls.helpers import NOW, TlsSession
 from tests.support.certificates import make_certificates
 from tests.support.sizes import random_runs
 
@@ -130,7 +133,16 @@ def test_renew_reissues_the_server_certificate_and_only_the_named_clients(tmp_pa
     assert revoked_serials(tmp_path) == set()
 
 
-@pytest.mark.parametrize("mistake", [["--days", "9999999999"], ["--host", "ä"]])
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        ["--days", "9999999999"],
+        ["--days", "0"],
+        ["--host", "ä"],
+        ["--host", "kvd1:2379"],
+        ["--host", "kvd1,kvd2"],
+    ],
+)
 def test_invalid_argument_leaves_all_certificates_unchanged(tmp_path, mistake):
     make_certificates([str(tmp_path), "--client", "anna"])
     before = {item.name: item.read_bytes() for item in tmp_path.iterdir()}
@@ -169,3 +181,52 @@ def test_private_key_does_not_inherit_the_mode_of_a_leftover_temporary_file(tmp_
 def test_new_certificate_directory_is_private(tmp_path):
     make_certificates([str(tmp_path / "new")])
     assert (tmp_path / "new").stat().st_mode & 0o777 == 0o700
+
+
+def generate_days_ago(directory, days):
+    then = NOW - timedelta(days=days)
+    generate(str(directory), hosts=["kvd1", "fd::1"], clients=["anna"], now=then)
+
+
+def test_renewal_in_the_wrong_directory_fails_and_creates_nothing(tmp_path):
+    result = run_kvctl("certificates", str(tmp_path / "wrong"), "--renew")
+    assert (result.status, os.listdir(tmp_path)) == (1, [])
+    assert "found no member certificates to renew" in result.err
+
+
+@pytest.mark.parametrize("flag", ["--renew", "--client=bert"])
+@pytest.mark.parametrize(
+    ("age_days", "status", "message"),
+    [
+        (355, 0, ""),
+        (3500, 0, "kvctl: warning: the CA expires on"),
+        (3651, 1, "Error: certificates: the CA expired on"),
+        (-2, 0, "kvctl: warning: ca.pem is not valid until"),
+    ],
+)
+def test_validity_of_the_ca_is_checked(tmp_path, flag, age_days, status, message):
+    generate_days_ago(tmp_path, age_days)
+    result = run_kvctl("certificates", str(tmp_path), flag)
+    assert (result.status, bool(result.err)) == (status, bool(message))
+    assert result.err.startswith(message)
+
+
+def test_ca_with_another_key_is_rejected(tmp_path):
+    generate_days_ago(tmp_path, 0)
+    shutil.copy(tmp_path / "peer.key", tmp_path / "ca.key")
+    result = run_kvctl("certificates", str(tmp_path), "--renew")
+    assert result.status == 1
+    assert "does not belong to ca.pem" in result.err
+
+
+@pytest.mark.parametrize("flag", ["--client=anna", "--browser=anna"])
+@pytest.mark.parametrize("fault", ["expired", "wrong key", "missing server"])
+def test_certificates_that_cannot_work_are_reissued(tmp_path, flag, fault):
+    generate_days_ago(tmp_path, 366 if fault == "expired" else 0)
+    if fault == "wrong key":
+        shutil.copy(tmp_path / "peer.key", tmp_path / "client-anna.key")
+    elif fault == "missing server":
+        (tmp_path / "server.pem").unlink()
+    make_certificates([str(tmp_path), flag])
+    ports = port(tmp_path, "server"), port(tmp_path, "client-anna")
+    assert TlsSession(*ports, host="kvd1").output

@@ -29,6 +29,7 @@ def run(context: Context) -> None:
             days=context.int_flag("days"),
             renew=context.is_set("renew"),
             now=datetime.now(UTC),
+            warn=lambda text: context.warn(f"kvctl: warning: {text}"),
         )
         exported = [
             export_pkcs12(directory, name) for name in context.repeated_flag("browser")

@@ -171,8 +171,8 @@ COMMANDS: Final = (
         flag("--renew", "Renew the member certificates and those named by --client."),
         epilog="The default directory is ./certificates. Member certificates always "
         "include localhost. Running the command again keeps existing files and "
-        "generates the missing ones. A new --host reissues the member certificates. "
-        "Revoked certificates stay revoked.",
+        "generates the missing or expired ones. A new --host reissues the member "
+        "certificates. Revoked certificates stay revoked.",
     ),
     Group(
         "completion",
