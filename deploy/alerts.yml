@@ -260,3 +260,4 @@ groups:
           summary: "{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanize }} days"
           description: >-
             Replace the certificate files. The member reloads them without a restart.
+            For client-certificate, the member's log names the client that must renew and reconnect.

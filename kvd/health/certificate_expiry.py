@@ -7,6 +7,7 @@ from typing import Final
 
 from kvd.health.findings import Finding, finding_factories_for_topic
 from kvd.health.observations import Observation
+from kvd.net.client_core import EXPIRING_CLIENT_LABEL
 
 ok, warning, problem = finding_factories_for_topic("certificates")
 # the server log also warns this many days before a certificate expires
@@ -16,14 +17,19 @@ WARN_DAYS: Final = 30.0
 def check_reported_certificates(
     observations: Sequence[Observation],
 ) -> Iterator[Finding]:
-    """Report the client and peer certificates of members that expire soon."""
+    """Report the certificates of members and their clients that expire soon."""
     for observation in observations:
         days = observation.metric_by_label("kvd_certificate_days_left", "file")
+        name = observation.member.display_name
         for file, left in sorted(days.items()):
-            if left <= WARN_DAYS:
-                yield check_days_left(
-                    f"{observation.member.display_name}: {file}", left
+            if file == EXPIRING_CLIENT_LABEL:
+                yield warning(
+                    f"{name}: a client's certificate expires in {left:.0f} days",
+                    "the member's server log names the client; renew its certificate, "
+                    "and make it reconnect",
                 )
+            elif left <= WARN_DAYS:
+                yield check_days_left(f"{name}: {file}", left)
 
 
 def check_days_left(what: str, days: float) -> Finding:

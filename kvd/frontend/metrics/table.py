@@ -155,7 +155,7 @@ gauge     kvd_backup_lag_seconds                              With backup-url, t
 gauge     kvd_backup_last_success_timestamp_seconds           With backup-url, the time up to which the archive is known to be restorable, in seconds since the Unix epoch, or 0
 gauge     kvd_backup_failing                                  With backup-url, whether this member cannot use the archive or has found it corrupt
 counter   kvd_backup_failures_total                           With backup-url, the number of failed attempts to access the archive
-gauge     kvd_certificate_days_left{file}                     Days until a TLS certificate expires
+gauge     kvd_certificate_days_left{file}                     Days until a TLS certificate expires. The file client-certificate stands for the first client that is due for renewal
 """)
 
 # Process metrics from prometheus_client, plus two aliases under etcd's names.

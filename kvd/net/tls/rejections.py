@@ -146,7 +146,7 @@ def check_names(
         )
 
 
-def check_expiry(connection: SSL.Connection, now: datetime) -> None:
+def check_expiry(leaf: x509.Certificate | None, now: datetime) -> None:
     """
     Check a client certificate's expiry, which OpenSSL skips for a resumed session.
 
@@ -154,7 +154,6 @@ def check_expiry(connection: SSL.Connection, now: datetime) -> None:
 
     :raises CertificateNotAllowed: the certificate has expired.
     """
-    leaf = connection.get_peer_certificate(as_cryptography=True)
     if leaf is not None and now > leaf.not_valid_after_utc:
         raise CertificateNotAllowed(f"certificate of {display_name(leaf)}: {_EXPIRED}")
 

@@ -14,11 +14,15 @@ from twisted.internet.interfaces import IReactorTime
 from kvd.base.class_logger import ClassLogger
 from kvd.base.timers import Timers
 from kvd.errors import ConfigError
+from kvd.net.client_core import EXPIRING_CLIENT_LABEL
 from kvd.net.tls.material import days_left
 from kvd.net.tls.port import TlsPort
 
 WARN_DAYS: Final = 30.0
 """A daily warning is logged for certificates that expire within this many days."""
+
+NAMED_CLIENTS_MAX: Final = 100
+"""The number of clients with expiring certificates that are logged in a day."""
 
 _DAY_SECONDS: Final = 86_400.0
 
@@ -46,6 +50,7 @@ class CertificateReloader:
     _renew: Callable[[], bool] = lambda: False
     _diagnose: Callable[[TlsPort], Iterable[str]] = lambda _: ()
     _logged_problems: dict[str, Sequence[str]] = attrs.field(factory=dict, init=False)
+    _named_clients: set[str] = attrs.field(factory=set, init=False)
     _timers: Timers = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -63,6 +68,8 @@ class CertificateReloader:
             self._warn_if_unusable(port)
         self._timers.every(_DAY_SECONDS, self._run_daily_expiry_check, now=True)
         self._timers.every(self._interval_seconds, self.reload)
+        # The gauge has no names, so the log must have them by the time an alert fires.
+        self._timers.every(self._interval_seconds, self._warn_about_clients)
 
     def stop(self) -> None:
         self._timers.stop()
@@ -106,6 +113,31 @@ class CertificateReloader:
         """Log certificates and revocation lists that expire soon or have expired."""
         for port_name, port in self._ports.items():
             self._warn_if_expiring(port_name, port)
+        self._named_clients.clear()
+        self._warn_about_clients()
+
+    def _expiring_clients(self) -> list[tuple[float, str]]:
+        """Return the days left and the name of each client that must renew soon."""
+        now = self._now()
+        return [
+            (days, name)
+            for port in self._ports.values()
+            for name, end in port.expiring_clients(now).items()
+            if (days := days_left(end, now=now)) <= WARN_DAYS
+        ]
+
+    def _warn_about_clients(self) -> None:
+        """Log the expiring clients that were not named today, the most urgent first."""
+        named = self._named_clients
+        for days, name in sorted(self._expiring_clients()):
+            if name not in named and len(named) < NAMED_CLIENTS_MAX:
+                named.add(name)
+                self._log.warn(
+                    "client TLS: the certificate of client {name} expires in {days} "
+                    "days; renew it, and make the client reconnect",
+                    name=name,
+                    days=math.floor(days),
+                )
 
     def _warn_if_expiring(self, port_name: str, port: TlsPort) -> None:
         now = self._now()
@@ -135,11 +167,13 @@ class CertificateReloader:
     def days_left(self) -> tuple[tuple[str, float], ...]:
         """
         Return the days until the first certificate in each TLS file expires, paired
-        with the name of the file's option.
+        with the name of the file's option. Expiring clients together count as one file.
         """
         now = self._now()
-        return tuple(
+        files = tuple(
             (option, min(days_left(end, now=now) for end in ends))
             for port in self._ports.values()
             for option, ends in port.expiry_times_by_file()
         )
+        clients = [days for days, _ in self._expiring_clients()]
+        return (*files, (EXPIRING_CLIENT_LABEL, min(clients))) if clients else files

@@ -11,12 +11,14 @@ import ctypes
 import re
 import shutil
 from contextlib import closing, contextmanager
+from datetime import UTC, datetime, timedelta
 from urllib.parse import urlsplit
 
 import pytest
 import yaml
 
 from kvd.client import TLS
+from kvd.net.tls.generate import generate
 from tests.long.life.application import Application
 from tests.support.lan import ip
 from tests.support.machines import lan_machines
@@ -279,6 +281,33 @@ def move_files(site, move, options, check):
         member.do(check)
 
 
+def age_certificates(site):
+    """Give the members and the application certificates with ten days left."""
+    directory = site.workstation.directory / "certificates"
+    issued_at = datetime.now(UTC) - timedelta(days=355)
+    generate(str(directory), clients=["web"], renew=True, now=issued_at)
+    site.copy("certificates", TRUST_FILES + MEMBER_FILES)
+    site.reconnect("certificates/ca.pem", WEB)
+    site.restart()
+    site.check()
+
+
+def renew_certificates(site, renew, check):
+    age_certificates(site)
+    assert "peer-cert-file expires in" in run(site.workstation, "kvctl check || true")
+    site.workstation.do(renew)
+    site.reload("certificates", ["crl.pem", *MEMBER_FILES])
+    # The warnings must not clear while the application has its old certificate.
+    report = run(site.workstation, "kvctl check || true")
+    assert "a client's certificate expires in 10 days" in report
+    log = site.members[0].directory / "twistd.log"
+    until(lambda: "of client web expires in" in log.read_text(), log.read_text)
+    site.reconnect("certificates/ca.pem", WEB)
+    site.restart()
+    site.check()
+    site.workstation.do(check)
+
+
 CHANGES = {
     "Before you start": start_one_member,
     "Growing from one member to three": grow,
@@ -291,6 +320,7 @@ CHANGES = {
     "Changing addresses": change_address,
     "Moving the data directory": move_files,
     "Moving the WAL": move_files,
+    "Renewing the certificates every year": renew_certificates,
 }
 
 

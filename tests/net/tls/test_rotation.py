@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
 
 import pytest
 from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
+from kvd.net.tls import rotation
 from kvd.net.tls.certificates import revoke
 from kvd.net.tls.rotation import CertificateReloader
 from kvd.net.tls.settings import TlsSettings
-from tests.net.tls.helpers import NOW, Certificates
+from tests.net.tls.helpers import NOW, Certificates, TlsSession
 
 DAY = 86_400
 
@@ -36,6 +38,16 @@ class ReloaderHarness:
     def renew(self, name, *, days=100):
         issued = self.certificates.issue(name, hosts=["localhost"], days=days)
         self.certificates.add("server", issued)
+
+    def connect(self, name, *, days, **others):
+        """Present a client certificate that has ``days`` left of one year."""
+        start, files = NOW - timedelta(days=365 - days), self.certificates
+        files.add(name, files.issue(name, days=days, not_before=start, **others))
+        settings = files.settings(name, trusted_ca_file="ca.pem")
+        TlsSession(self.port, files.port(settings, self.clock)).end()
+
+    def named_clients(self):
+        return re.findall(r"certificate of client (\w+) expires", "".join(self.lines))
 
 
 @pytest.fixture
@@ -137,3 +149,30 @@ def test_days_until_expiry_uses_the_earliest_expiry_date_in_each_file(harness):
     assert (own, trusted) == ("cert-file", "trusted-ca-file")
     assert 4.9 < days < 5.1
     assert 9.9 < more < 10.1
+
+
+def test_expiring_client_is_in_the_gauge_until_it_renews(harness):
+    harness.connect("billing", days=10)
+    harness.connect("stranger", days=1, authority=harness.certificates.other_ca)
+    assert harness.rotation.days_left()[2:] == (
+        ("client-certificate", pytest.approx(10, abs=0.1)),
+    )
+    harness.connect("billing", days=364)
+    assert harness.rotation.days_left()[2:] == ()
+
+
+def test_expiring_client_is_named_promptly_and_then_daily(harness):
+    harness.rotation.start()
+    harness.connect("billing", days=10)
+    harness.clock.pump([10] * 3)
+    assert harness.named_clients() == ["billing"]
+    harness.clock.advance(DAY)
+    assert harness.named_clients() == ["billing"] * 2
+
+
+def test_only_the_most_urgent_of_many_clients_are_named(harness, monkeypatch):
+    monkeypatch.setattr(rotation, "NAMED_CLIENTS_MAX", 2)
+    for name, days in (("a", 9), ("b", 7), ("c", 8)):
+        harness.connect(name, days=days)
+    harness.rotation.start()
+    assert harness.named_clients() == ["b", "c"]

@@ -194,6 +194,7 @@ def test_certificate_expiry_that_members_expose_in_their_metrics_is_reported():
         "kvd_certificate_days_left{file=server.pem}": 200,
         "kvd_certificate_days_left{file=peer.pem}": 3.2,
         "kvd_certificate_days_left{file=ca.pem}": -1.0,
+        "kvd_certificate_days_left{file=client-certificate}": 9.0,
     }
     assert [
         (finding.level, finding.message)
@@ -202,5 +203,6 @@ def test_certificate_expiry_that_members_expose_in_their_metrics_is_reported():
         )
     ] == [
         (Level.PROBLEM, "m1: ca.pem expired 1 days ago"),
+        (Level.WARNING, "m1: a client's certificate expires in 9 days"),
         (Level.WARNING, "m1: peer.pem expires in 3 days"),
     ]
