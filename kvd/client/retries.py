@@ -32,6 +32,7 @@ RETRY_DELAY_SECONDS: Final = 0.2
 """The delay before a failed request is retried."""
 _BACKOFF_SECONDS: Final = (0.05, 0.2, 0.5, 1.0, 2.0, 5.0)
 _LOG_SECONDS: Final = 600.0
+_LOGGED_REASONS_MAX: Final = 16
 
 
 def is_no_response_error(problem: ClientError) -> bool:
@@ -45,6 +46,7 @@ class Retries:
 
     Silent retries would look like a hang, for example if an endpoint is wrong. This
     class therefore logs an outage when it starts, every ten minutes, and when it ends.
+    It also logs each new reason, such as a certificate that has expired meanwhile.
 
     :param release_seconds: how long to wait for a lock or lease to be released while
         the cluster is unreachable.
@@ -80,6 +82,7 @@ class Retries:
         # immediately instead of each waiting for its own timeout.
         self._is_unreachable = False
         self._logged_seconds: float | None = None
+        self._logged_reasons: set[str] = set()
 
     async def until_response(
         self,
@@ -127,12 +130,23 @@ class Retries:
         """
         now, logged = self.clock.seconds(), self._logged_seconds
         is_due = logged is None or now - logged >= _LOG_SECONDS
-        if problem is not None and is_no_response_error(problem) and is_due:
+        if is_due:
+            self._logged_reasons.clear()
+        if isinstance(problem, NoResponse | Unacknowledged) and (
+            self._record_reasons(problem) or is_due
+        ):
             self._logged_seconds = now
             self._log.warn(
                 "the cluster is not responding, retrying: {problem}", problem=problem
             )
         return deferLater(self.clock, seconds)
+
+    def _record_reasons(self, problem: NoResponse | Unacknowledged) -> bool:
+        """Remember why a request failed, and return whether a reason is new."""
+        count = len(self._logged_reasons)
+        if count < _LOGGED_REASONS_MAX:
+            self._logged_reasons.update(attempt.problem for attempt in problem.attempts)
+        return len(self._logged_reasons) > count
 
     def with_release_deadline(self, releasing: Deferred[None]) -> Deferred[None]:
         """

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.logger import formatEvent, globalLogPublisher
 
+from kvd.client import Attempt, NoResponse
 from kvd.client.recipes import ConfigWatcher, Lock
 from tests.client.cluster import A, is_pending, result
 from tests.client.v3.gateway import FakeGateway
@@ -41,6 +42,14 @@ def test_unreachable_cluster_is_logged_immediately_and_then_every_ten_minutes(
     assert line.startswith(f"the cluster is not responding, retrying: {A}: ")
     for item in waits:
         item.addErrback(lambda _: None).cancel()
+
+
+def test_each_new_reason_of_an_outage_is_logged_up_to_a_limit(log_events):
+    retries = FakeGateway().client(A).retries
+    for reason in ("refused", "expired", "refused", *map(str, range(100))):
+        retries.wait(NoResponse((Attempt(A, reason),)))
+    reasons = [line.split()[-1] for line in lines(log_events)]
+    assert reasons == ["refused", "expired", *map(str, range(14))]
 
 
 def test_recovery_is_logged_when_the_cluster_responds_again(log_events):

@@ -8,9 +8,10 @@ are kvctl's own: they say what went wrong, and a hint says what to do about it.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from kvd.base.gocompat.strings import printable
 from kvd.errors import ErrorCode, KvdError
 from kvd.net.client_core import CLIENT_PORT, Verdict, error_kind, parse_endpoint
 
@@ -22,6 +23,9 @@ V3_BAD_ARGUMENTS: Final = 128
 DEFAULT_ENDPOINTS: Final = ("http://127.0.0.1:2379", "http://127.0.0.1:4001")
 
 _GO_PACKAGES: Final = re.compile("^(?:(?:etcdserver|mvcc|auth|membership): )++")
+_DURATION: Final = re.compile(r"within [\d.]++ s")
+REASONS_MAX: Final = 256
+"""The number of distinct reasons that a command reports for one outage."""
 _REWORDED: Final = {
     "context deadline exceeded": "request timed out",
     "user name is empty": "authentication is required",
@@ -131,6 +135,10 @@ class EndpointFailed(ClusterError):
         self.connection = connection
 
 
+class TlsFailed(EndpointFailed):
+    """An endpoint accepted the connection, but one side then rejected TLS."""
+
+
 class TimedOut(EndpointFailed):
     """An endpoint did not accept the connection, or did not respond, in time."""
 
@@ -198,6 +206,37 @@ class KeysApiError(KvdError):
         about = f"{message}: {cause}" if cause else message
         super().__init__(f"{about} (code {code})")
         self.code = code
+
+
+class RetryNotices:
+    """
+    Says why a long-running command is retrying, once for each reason in an outage.
+
+    :param warn: prints a line to standard error.
+    :param situation: what has failed, and what the command does about it.
+    """
+
+    def __init__(self, warn: Callable[[str], object], situation: str) -> None:
+        self._warn = warn
+        self._situation = situation
+        self._reported: set[str] = set()
+
+    def report(self, error: CommandError) -> None:
+        """Print the error of each endpoint, unless it was already printed."""
+        reasons = [error.text]
+        if isinstance(error.__cause__, AllEndpointsFailed):
+            reasons = [
+                command_error(failure).text for failure in error.__cause__.failures
+            ]
+        for reason in reasons:
+            key = _DURATION.sub("", reason)
+            if key not in self._reported and len(self._reported) < REASONS_MAX:
+                self._reported.add(key)
+                self._warn(f"kvctl: {self._situation}: {printable(reason)}")
+
+    def reset(self) -> None:
+        """Record that the outage is over."""
+        self._reported.clear()
 
 
 def plain_message(message: str) -> str:

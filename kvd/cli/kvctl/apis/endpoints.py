@@ -43,6 +43,7 @@ def connect(
         request_settings or build_settings(context),
         configured=endpoints,
         debug_log=debug_log,
+        warn=context.warn,
     )
     context.closing.callback(transport.close)
     cluster = Cluster(

@@ -6,9 +6,10 @@ import os
 import socket
 import ssl
 from collections.abc import Callable
+from threading import Lock
 from typing import NamedTuple
 
-from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.errors import CommandError, RetryNotices
 
 
 class TlsFiles(NamedTuple):
@@ -103,6 +104,50 @@ class TlsFiles(NamedTuple):
                 pinned.close()
                 raise
             return pinned
+
+
+class ReloadingContext:
+    """
+    Provides the TLS context for new connections, and follows renewals of its files.
+
+    :param warn: prints why renewed files cannot be used.
+    """
+
+    def __init__(self, files: TlsFiles, warn: Callable[[str], object]) -> None:
+        self._files = files
+        self._context: ssl.SSLContext | None = None
+        self._versions: list[tuple[int, ...]] = []
+        self._notices = RetryNotices(warn, "still using the previous TLS files")
+        self._lock = Lock()
+
+    def current(self) -> ssl.SSLContext:
+        """
+        Return the context of the newest files that were valid.
+
+        :raises CommandError: if the files have never been valid.
+        """
+        files = self._files
+        with self._lock:
+            versions = [*map(_file_version, (files.ca, files.certificate, files.key))]
+            if self._context is None:
+                self._context, self._versions = files.context(), versions
+            elif versions != self._versions:
+                try:
+                    self._context, self._versions = files.context(), versions
+                except CommandError as error:
+                    self._notices.report(error)
+                else:
+                    self._notices.reset()
+            return self._context
+
+
+def _file_version(path: str) -> tuple[int, ...]:
+    """Return a value that changes when a file is rewritten, replaced or removed."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return ()
+    return status.st_ino, status.st_ctime_ns, status.st_size
 
 
 def _reject_encrypted_key() -> str:

@@ -26,13 +26,14 @@ from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
 from kvd.base.gocompat.strings import quote
-from kvd.cli.kvctl.connection.tls import TlsFiles
+from kvd.cli.kvctl.connection.tls import ReloadingContext, TlsFiles
 from kvd.cli.kvctl.errors import (
     DeadlineExceeded,
     EndpointFailed,
     ErrorResponse,
     InvalidResponse,
     TimedOut,
+    TlsFailed,
 )
 from kvd.net.client_core import (
     CLIENT_CERTIFICATE_OPTION,
@@ -253,7 +254,10 @@ def _endpoint_failure(
         verdict = Verdict.NOT_APPLIED
     is_system_error = isinstance(error, OSError) and error.errno is not None
     is_unreached = is_system_error and not isinstance(error, ssl.SSLError)
-    return EndpointFailed(endpoint.url, text, connection=is_unreached, verdict=verdict)
+    # A server that rejects a certificate may close the connection without an alert.
+    is_tls = isinstance(error, ssl.SSLError | ConnectionResetError | BrokenPipeError)
+    kind = TlsFailed if endpoint.secure and is_tls else EndpointFailed
+    return kind(endpoint.url, text, connection=is_unreached, verdict=verdict)
 
 
 class BlockingTransport:
@@ -264,6 +268,7 @@ class BlockingTransport:
         password with a Basic challenge.
     :param debug_log: if given, called with each request formatted as a curl command
         line.
+    :param warn: prints why renewed TLS files cannot be used.
     :ivar auth: the user name and password, or None.
     """
 
@@ -273,6 +278,7 @@ class BlockingTransport:
         *,
         configured: Iterable[Endpoint] = (),
         debug_log: DebugLog | None = None,
+        warn: Callable[[str], object] = lambda _: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._settings = settings
@@ -281,7 +287,7 @@ class BlockingTransport:
         # Idle connections by URL. Their number is bounded by the peak concurrency.
         self._idle: dict[str, list[BlockingConnection]] = {}
         self._is_closed = False
-        self._tls: ssl.SSLContext | None = None
+        self._tls = ReloadingContext(settings.files, warn)
         self.auth = settings.auth
         # Whether each configured endpoint has sent a Basic challenge, by URL.
         self._is_guarded = {endpoint.url: False for endpoint in configured}
@@ -462,9 +468,8 @@ class BlockingTransport:
         if not endpoint.secure:
             return BlockingConnection(endpoint, None)
         files = self._settings.files
-        self._tls = self._tls or files.context()
         host = files.server_name or endpoint.server_name
-        secure = partial(files.connect, context=self._tls, host=host)
+        secure = partial(files.connect, context=self._tls.current(), host=host)
         return BlockingConnection(endpoint, secure)
 
     def _apply_deadline(self, connection: BlockingConnection, due: float) -> None:

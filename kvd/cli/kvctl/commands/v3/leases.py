@@ -11,7 +11,7 @@ from kvd.cli.kvctl.commands.v3.keys import (
     decode_base64_text,
     print_response,
 )
-from kvd.cli.kvctl.errors import BAD_CONNECTION, CommandError
+from kvd.cli.kvctl.errors import BAD_CONNECTION, CommandError, RetryNotices
 
 
 def grant(context: Context) -> None:
@@ -54,14 +54,17 @@ def keep_alive(context: Context, pause: Callable[[float], object] = time.sleep) 
     lease = int(context.args[0])
     gateway = connect_gateway(context)
     ttl, renewed = 0, time.monotonic()
+    notices = RetryNotices(context.warn, "cannot renew the lease, retrying")
     while True:
         try:
             response = gateway.call("lease/keepalive", {"ID": lease}, reads=True)
-        except CommandError:
+        except CommandError as failure:
             if time.monotonic() - renewed >= ttl:
                 raise
+            notices.report(failure)
             pause(1)
             continue
+        notices.reset()
         ttl, renewed = response.get("TTL", 0), time.monotonic()
         if not ttl and context.is_set("once"):
             text = f"lease {lease:016x} has expired or was revoked"

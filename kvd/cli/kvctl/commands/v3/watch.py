@@ -27,6 +27,8 @@ from kvd.cli.kvctl.errors import (
     CommandError,
     EndpointFailed,
     ErrorResponse,
+    RetryNotices,
+    command_error,
     plain_message,
 )
 from kvd.cli.kvctl.watch_hook import run_for_change
@@ -51,6 +53,7 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
     request["progress_notify"] = True
     gateway = connect_gateway(context)
     has_started = False
+    notices = RetryNotices(context.warn, "cannot resume the watch, retrying")
     while True:
         try:
             stream = gateway.call(
@@ -59,10 +62,11 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
         except CommandError as failure:
             if not has_started or failure.__cause__ is None:
                 raise
+            notices.report(failure)
         else:
             has_started = True
-            with suppress(EndpointFailed), closing(stream["responses"]) as responses:
-                for response in _until_interrupted(responses):
+            with closing(stream["responses"]) as responses:
+                for response in _until_interrupted(responses, notices):
                     if gateway.auth and not gateway.token and _is_denied(response):
                         break  # Authentication was enabled. The next call logs in.
                     _print_events(context, response)
@@ -77,14 +81,21 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
         pause(1)
 
 
-def _until_interrupted(responses: Iterator[Message]) -> Iterator[Message]:
+def _until_interrupted(
+    responses: Iterator[Message], notices: RetryNotices
+) -> Iterator[Message]:
     """
-    Yield a stream's responses. Only an error in place of the first one is raised.
+    Yield a stream's responses. Only a rejection in place of the first one is raised.
 
     etcd ends its streams with an error when it shuts down.
     """
-    yield from islice(responses, 1)
-    with suppress(ErrorResponse):
+    try:
+        yield from islice(responses, 1)
+    except EndpointFailed as failure:
+        notices.report(command_error(failure))
+        return
+    notices.reset()
+    with suppress(EndpointFailed, ErrorResponse):
         yield from responses
 
 

@@ -11,6 +11,7 @@ from threading import Thread
 
 import pytest
 
+from kvd.cli.kvctl.errors import REASONS_MAX, CommandError, RetryNotices
 from tests.cli.kvctl.conftest import run_kvctl
 
 HEADER = {"revision": "7"}
@@ -175,3 +176,31 @@ def test_watch_resumes_after_a_progress_notification(gateway, start, resumed):
     assert kvctl(gateway, "watch", "--prefix", f"--rev={start}", "a")[1] == ""
     assert gateway.sent[0]["create_request"]["progress_notify"]
     assert gateway.sent[1]["create_request"]["start_revision"] == resumed
+
+
+def test_watch_gives_a_reason_once_in_each_outage(gateway, monkeypatch):
+    defaults = "kvd.cli.kvctl.commands.v3.watch.run.__defaults__"
+    monkeypatch.setattr(defaults, (lambda _: None,))
+    gateway.lines = [[put_event(9)], [], [], [put_event(10)], [], [{"canceled": True}]]
+    assert kvctl(gateway, "watch", "a").err.count("cannot resume the watch") == 2
+
+
+def test_keep_alive_says_once_why_it_is_retrying(gateway, monkeypatch):
+    defaults = "kvd.cli.kvctl.commands.v3.leases.keep_alive.__defaults__"
+    monkeypatch.setattr(defaults, (lambda _: None,))
+    errors = [[{"error": {"message": text}}] for text in ("one", "two", "one")]
+    gateway.lines = [[{"ID": "7", "TTL": "9999"}], *errors, [{"ID": "7"}]]
+    assert kvctl(gateway, "lease", "keep-alive", "7").err.splitlines() == [
+        f"kvctl: cannot renew the lease, retrying: {text}" for text in ("one", "two")
+    ]
+
+
+def test_retry_notices_ignore_durations_and_are_limited():
+    lines = []
+    notices = RetryNotices(lines.append, "retrying")
+    for seconds in ("2", "2.1"):
+        notices.report(CommandError(f"no response within {seconds} s"))
+    assert len(lines) == 1
+    for number in range(2 * REASONS_MAX):
+        notices.report(CommandError(str(number)))
+    assert len(lines) == REASONS_MAX
