@@ -56,6 +56,7 @@ class Observation:
     :ivar problem: why the member was unreachable or its status incomplete.
     :ivar is_indirect: true if the member cannot be addressed, but a peer is connected
         to it. ``healthy`` is then that peer's.
+    :ivar has_failed_tls: true if the URL accepted a connection, but TLS then failed.
     :ivar has_quorum: true if any member passed ``/health``, which proves a quorum even
         if few members are reachable.
     :ivar at_seconds: the local time of the observation.
@@ -71,6 +72,7 @@ class Observation:
     endpoint: str = ""
     problem: str = ""
     is_indirect: bool = False
+    has_failed_tls: bool = False
     has_quorum: bool = False
     healthy: bool | None = None
     store_is_full: bool = False

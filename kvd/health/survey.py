@@ -14,7 +14,7 @@ from itertools import product
 import attrs
 
 from kvd.health.client_urls import is_among, is_shared, own_urls, urls_to_check
-from kvd.health.findings import Finding, problem
+from kvd.health.findings import Finding, problem, warning
 from kvd.health.member import Member
 from kvd.health.observations import Observation, unreachable_observation
 from kvd.net.client_core import is_loopback_url
@@ -31,6 +31,7 @@ class Survey:
         health.
     :ivar given_endpoints: for each member ID, the user's endpoint that leads there.
     :ivar problems: the evidence that there is more than one cluster.
+    :ivar warnings: the errors at URLs that decide no member's state.
     :ivar is_direct: whether a majority of the members respond at their own URLs.
     :ivar is_available: whether any member passes ``/health``.
     """
@@ -39,6 +40,7 @@ class Survey:
     failures: Mapping[str, Mapping[str, str]] = attrs.Factory(dict)
     given_endpoints: Mapping[str, str] = attrs.Factory(dict)
     problems: Sequence[Finding] = ()
+    warnings: Sequence[Finding] = ()
     is_direct: bool = True
     is_available: bool = True
 
@@ -82,6 +84,7 @@ def judge(
         failures={member.member_id: evidence.failures(member) for member in members},
         given_endpoints={identified[url].member.member_id: url for url in given},
         problems=[*evidence.check_split_brain(), *evidence.check_given_endpoints()],
+        warnings=[*evidence.check_other_failures({*given} - {*lists})],
         is_direct=evidence.is_direct(),
         is_available=any(not seen.store_is_full for seen in healthy),
     )
@@ -111,15 +114,18 @@ class _Evidence:
     def observe(self, member: Member) -> Observation:
         """Judge a member by its own response, or else by its peers' connections."""
         seen = self._response_of(member)
-        if seen and not self._fails_at_given_url(seen):
+        failures = self.failures(member)
+        reasons = [*failures.values()]
+        if self._fails_at_given_url(member) or self._fails_tls(member):
+            return unreachable_observation(member, reasons, at_seconds=0.0)
+        if seen:
             return seen
-        reasons = [*self.failures(member).values()]
         if member.has_started and not self._is_addressable(member):
             healthy = [seen for seen in self.responders() if seen.healthy]
             for peer in healthy or self.responders():
                 links = peer.metric_by_label("etcd_network_active_peers", "Remote")
                 if links.get(member.member_id):
-                    return _reported_observation(member, peer)
+                    return _reported_observation(member, peer, failures)
                 name = peer.member.display_name
                 reasons.append(
                     f"{name} is not connected to it"
@@ -128,13 +134,48 @@ class _Evidence:
                 )
         return unreachable_observation(member, reasons, at_seconds=0.0)
 
-    def _fails_at_given_url(self, seen: Observation) -> bool:
-        """Return whether the user listed a member's own URL, but only others work."""
-        own = self._own_urls(seen.member)
-        return not is_among(seen.endpoint, own) and any(
-            is_among(url, own) and not self._responses[url].is_reachable
-            for url in self._given
+    def _fails_at_given_url(self, member: Member) -> bool:
+        """Return whether the user listed an own URL for which no other can stand in."""
+        working = self._working_urls(member)
+        return any(
+            not any(
+                other in self._given or _uses_tls(other) == _uses_tls(url)
+                for other in working
+            )
+            for url in self._failed_given_urls(member)
         )
+
+    def _failed_given_urls(self, member: Member) -> list[str]:
+        own = self._own_urls(member)
+        return [
+            url
+            for url in self._given
+            if is_among(url, own) and not self._responses[url].is_reachable
+        ]
+
+    def _working_urls(self, member: Member) -> list[str]:
+        """Return the own URLs at which a member responds, in any spelling."""
+        own = self._own_urls(member)
+        return [
+            url
+            for url, seen in self._responses.items()
+            if seen.member == member and is_among(url, own)
+        ]
+
+    def _fails_tls(self, member: Member) -> bool:
+        """Return whether TLS fails at a member, although it works at another."""
+        # A balancer with its own certificate can lead to a member at which TLS fails.
+        return self._has_only_failed_tls(member) and any(
+            _uses_tls(url)
+            and seen.member in self._members
+            and not self._has_only_failed_tls(seen.member)
+            for url, seen in self._responses.items()
+        )
+
+    def _has_only_failed_tls(self, member: Member) -> bool:
+        return any(
+            self._responses[url].has_failed_tls for url in self._own_urls(member)
+        ) and not any(map(_uses_tls, self._working_urls(member)))
 
     def responders(self) -> list[Observation]:
         """Return one response for each member that has responded."""
@@ -185,11 +226,15 @@ class _Evidence:
         return failed if len(failed) >= silent else []
 
     def failures(self, member: Member) -> dict[str, str]:
-        """Return the errors at a member's URLs, up to the first one that works."""
+        """Return the errors at a member's URLs, up to the first one that counts."""
         failures: dict[str, str] = {}
         urls = self._own_urls(member)
         if not urls and not self._response_of(member):
             urls = self._failed_forwarders()
+        elif self._fails_tls(member):
+            urls = [url for url in urls if self._responses[url].member != member]
+        elif self._fails_at_given_url(member) and self._working_urls(member):
+            urls = self._failed_given_urls(member)
         for url in urls:
             seen = self._responses[url]
             if seen.member == member:
@@ -242,14 +287,42 @@ class _Evidence:
                 "compare kvctl member list for each endpoint",
             )
 
+    def check_other_failures(self, endpoints: Collection[str]) -> Iterator[Finding]:
+        """
+        Warn of the failed endpoints and TLS errors that no member's state shows.
 
-def _reported_observation(member: Member, peer: Observation) -> Observation:
+        :param endpoints: the user's endpoints that returned no member list.
+        """
+        shown = {
+            url
+            for member in self._members
+            if not self.observe(member).endpoint
+            for url in self.failures(member)
+        }
+        for url, seen in self._responses.items():
+            is_failed_endpoint = url in endpoints and not seen.is_reachable
+            if (is_failed_endpoint or seen.has_failed_tls) and url not in shown:
+                yield warning(
+                    "members",
+                    f"cannot use {url}: {seen.problem}",
+                    "check the URL and the TLS options, because clients may fail there",
+                )
+
+
+def _uses_tls(url: str) -> bool:
+    return url.lower().startswith(("https:", "unixs:"))
+
+
+def _reported_observation(
+    member: Member, peer: Observation, failures: Mapping[str, str]
+) -> Observation:
     """Describe a member that shares the quorum and the alarms of a connected peer."""
     name = peer.member.display_name
+    errors = "".join(f"; {url}: {error}" for url, error in failures.items())
     return Observation(
         member=member,
         is_indirect=True,
         healthy=peer.healthy,
         store_is_full=peer.store_is_full and not peer.is_disk_full,
-        problem=f"not checked directly, but {name} is connected to it",
+        problem=f"not checked directly, but {name} is connected to it{errors}",
     )

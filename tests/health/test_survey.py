@@ -179,3 +179,90 @@ def test_dead_endpoint_is_a_failure_of_its_member_and_not_another_cluster():
     found = survey([A, C], {A: responder("a"), B: responder("b")})
     assert found.failures == {"a": {}, "b": {}, "c": {C: "connection refused"}}
     assert not found.problems
+
+
+SA, SB, SC = (url.replace("http", "https") for url in (A, B, C))
+BALANCER = "https://balancer:2379"
+BAD_TLS = Observation(member=Member(""), problem="bad TLS", has_failed_tls=True)
+# The advertised schemes, the endpoints, who responds where, and the URLs that fail TLS.
+TLS_CASES = {
+    "most fail": ("https", [SA], {SA: "a"}, [SB, SC], "direct down down"),
+    "firewall": ("https", [SA], {SA: "a"}, [SB], "direct down reported"),
+    "works in a tunnel": (
+        "https",
+        [BALANCER],
+        {BALANCER: "a"},
+        [SB],
+        "direct down reported",
+    ),
+    "works only at a balancer": (
+        "https",
+        [BALANCER],
+        {BALANCER: "a"},
+        [SA, SB, SC],
+        "direct reported reported",
+    ),
+    "all fail": (
+        "https",
+        [PORT_1],
+        {PORT_1: "a"},
+        [SA, SB, SC],
+        "direct reported reported",
+    ),
+    "the local member fails": (
+        "https",
+        [PORT_1],
+        {PORT_1: "a", SB: "b", SC: "c"},
+        [SA],
+        "down direct direct",
+    ),
+    "http is advertised": (
+        "http",
+        [SA, SB],
+        {SA: "a", A: "a", B: "b", C: "c"},
+        [SB],
+        "direct down direct",
+    ),
+    "both are advertised": (
+        "http https",
+        [SA],
+        {SA: "a", A: "a", B: "b", C: "c"},
+        [SB],
+        "direct down direct",
+    ),
+    "both are given": (
+        "http",
+        [A, SA],
+        {A: "a", B: "b", C: "c"},
+        [SA],
+        "direct direct direct",
+    ),
+}
+
+
+@pytest.mark.parametrize("case", TLS_CASES)
+def test_tls_errors_are_always_shown_and_count_if_tls_works_elsewhere(case):
+    schemes, given, responders, failing, states = TLS_CASES[case]
+    members = [
+        member._replace(
+            client_urls=tuple(f"{it}://{member.name}:2379" for it in schemes.split())
+        )
+        for member in MEMBERS
+    ]
+    responses = {url: REFUSED for member in members for url in member.client_urls}
+    responses |= dict.fromkeys(failing, BAD_TLS)
+    for url, member_id in responders.items():
+        responses[url] = attrs.evolve(responder(member_id), endpoint=url)
+    found = judge({given[0]: members}, responses, given)
+    assert " ".join(map(describe, found.observations)) == states
+    texts = [seen.problem for seen in found.observations]
+    texts += [warning.message for warning in found.warnings]
+    assert "".join(texts).count("bad TLS") == len(failing)
+
+
+def test_errors_that_change_no_verdict_are_still_shown():
+    found = survey([PORT_1, PORT_2], {PORT_1: responder("a")})
+    assert found.observations[1].problem.endswith(f"to it; {B}: connection refused")
+    assert [warning.message for warning in found.warnings] == [
+        f"cannot use {PORT_2}: connection refused"
+    ]

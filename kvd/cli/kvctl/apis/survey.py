@@ -21,6 +21,7 @@ from kvd.cli.kvctl.errors import (
     ClusterError,
     EndpointFailed,
     InvalidResponse,
+    TlsFailed,
 )
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.health.client_urls import is_among, own_urls, urls_to_check
@@ -117,14 +118,17 @@ class MemberStatusCollector:
         :param backends: the number of members to which the URL may lead.
         """
         seen = Observation(member=Member(""), endpoint=url)
+        failed = Observation(member=seen.member)
         try:
             seen = self._add_health(seen, backends)
         except ClusterError as error:
+            is_tls = isinstance(error, TlsFailed)
+            failed = attrs.evolve(failed, problem=str(error), has_failed_tls=is_tls)
             if (
                 isinstance(error, EndpointFailed)
                 and error.verdict is Verdict.NOT_APPLIED
             ):
-                return Observation(member=seen.member, problem=str(error))
+                return failed
             # Continue, because only /health can time out for lack of a quorum.
             healthy = None if isinstance(error, _UnexpectedStatus) else False
             seen = attrs.evolve(seen, healthy=healthy, problem=str(error))
@@ -143,7 +147,7 @@ class MemberStatusCollector:
                 if isinstance(error, EndpointFailed):
                     break
         if not has_health and not seen.member.member_id:
-            return Observation(member=seen.member, problem=seen.problem)
+            return attrs.evolve(failed, problem=seen.problem)
         return attrs.evolve(seen, at_seconds=self._clock())
 
     def _each_backend(self, url: str, backends: int) -> Iterator[None]:

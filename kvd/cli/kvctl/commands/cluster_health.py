@@ -57,7 +57,7 @@ def _report_health(context: Context, survey: Survey) -> bool:
     for seen in observations:
         lines = _describe_member(seen, survey.failures[seen.member.member_id])
         context.print_lines(*map(printable, lines))
-    findings = [*check_links(observations), *survey.problems]
+    findings = [*check_links(observations), *survey.problems, *survey.warnings]
     for found in findings:
         context.print_lines(f"{found.level.value}: {printable(found.message)}")
     has_problem = any(found.level is Level.PROBLEM for found in findings)

@@ -28,7 +28,7 @@ def run(context: Context) -> int:
         survey = collector.survey(collector.list_members())
     except MemberListUnavailable as error:
         raise command_error(error, BAD_CONNECTION) from None
-    return report(context, survey.observations, survey.problems)
+    return report(context, survey.observations, [*survey.problems, *survey.warnings])
 
 
 def report(

@@ -85,6 +85,7 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
         summary = health.summarize_health(seen)
         yield Finding(summary.level, "health", summary.title)
     yield from health.check_cluster(seen)
+    yield from survey.warnings
     yield from clocks.check_clocks(_sample_member_clocks(survey, cluster, jobs))
     hosts = host_names.advertised_hosts(members)
     resolved = {host: jobs.submit(_resolve_host, host) for host in hosts}
