@@ -375,8 +375,8 @@ class KvdService(PortService):
         now_ns = time.time_ns()
         if now_ns < EARLIEST_NS:
             self._log.warn(
-                "the system clock is set to {day}; keys with a TTL will not expire "
-                "until the clock is corrected",
+                "the system clock is set to {day}; v2 keys that get a TTL before it "
+                "is corrected may never expire, so write them again afterward",
                 day=time.strftime("%Y-%m-%d", time.gmtime(now_ns // SECOND_NS)),
             )
 

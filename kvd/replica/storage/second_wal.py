@@ -132,7 +132,9 @@ def reject_stale_wal(data: DataDir, replay: WalReplay, recorded: WalPosition) ->
         raise StorageError(
             f"the WAL in {data.wal_dir} is older than the one that this member last "
             "ran with. Check that wal-dir is correct and that the WAL's disk is "
-            "mounted (docs/operations/troubleshooting.rst, A member has two WALs)"
+            "mounted. If you copied a restored directory into an old one, copy it "
+            "into an empty one instead "
+            "(docs/operations/troubleshooting.rst, A member has two WALs)"
         )
 
 

@@ -155,7 +155,8 @@ class MembershipTracker:
             return
         _log.warn(
             "no quorum: {here} of {voters} voting members are reachable, but {needed} "
-            "are needed to elect a leader. Start {missing}. Only if their disks are "
+            "are needed to elect a leader. Start {missing}. If they are running, look "
+            "for connection or certificate errors in this log. Only if their disks are "
             "permanently lost, restart the most up-to-date member on its own data "
             "directory with --force-new-cluster "
             "(docs/operations/disaster-recovery.rst, Majority failure)",
