@@ -6,6 +6,7 @@ import secrets
 from typing import Final
 
 from kvd.cli.kvctl.commands.move.clients import ClusterClients, create_if_absent
+from kvd.cli.kvctl.commands.move.extra_access import restrict_guest
 
 _PASSWORD_BYTES: Final = 24
 _ROOT: Final = "root"
@@ -21,6 +22,7 @@ async def copy_v2_accounts(source: ClusterClients, target: ClusterClients) -> No
             await create_if_absent(
                 target.send(auth.create_role, role.name, role.read, role.write)
             )
+    await restrict_guest(source, target)
     users = {account.name for account in await target.send(auth.users)}
     for user in await source.send(source_auth.users):
         if user.name not in users:

@@ -3,6 +3,7 @@ Warns of users and roles that have more access on the target than on the source.
 
 A migration only adds accounts, because the target may have its own. Access that was
 withdrawn on the source after a snapshot, or during the migration, therefore remains.
+The exception is the v2 role ``guest``, which would open the moved keys to everyone.
 """
 
 from __future__ import annotations
@@ -12,13 +13,16 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 import attrs
+from twisted.internet.defer import Deferred
 
-from kvd.cli.kvctl.commands.move.clients import ClusterClients
+from kvd.cli.kvctl.commands.move.clients import ClusterClients, create_if_absent
 from kvd.client import ClientError
+from kvd.client.v2 import Role
 from kvd.store.mvcc.intervals import Interval, interval
 from kvd.store.mvcc.permissions import KeyRanges
 
 _ROOT: Final = "root"
+_GUEST: Final = "guest"
 _RETRY_SECONDS: Final = 10.0
 """How long to wait for a cluster. The source may be shut down after the switchover."""
 
@@ -64,11 +68,47 @@ class _Accounts:
         return found
 
 
+async def restrict_guest(source: ClusterClients, target: ClusterClients) -> None:
+    """
+    Give the target a v2 role ``guest`` that allows no more than the source does.
+
+    The role is created even if the source has none, because enabling authentication
+    creates a missing one with full access.
+    """
+    if not await source.send(source.v2.auth.enabled):
+        return  # Anonymous clients may do everything on the source.
+    auth, allowed = target.v2.auth, await _read_guest(source)
+    await create_if_absent(
+        target.send(auth.create_role, _GUEST, allowed.read, allowed.write)
+    )
+    if _v2_access(allowed).covers(_v2_access(await _read_guest(target))):
+        return
+
+    async def replace_permissions() -> None:
+        # Read the role in each attempt, because a repeated grant is an error.
+        found = await auth.role(_GUEST)
+        if found.read or found.write:
+            await auth.revoke_permissions(_GUEST, found.read, found.write)
+        if allowed.read or allowed.write:
+            await auth.grant_permissions(_GUEST, allowed.read, allowed.write)
+
+    await target.send(lambda: Deferred.fromCoroutine(replace_permissions()))
+    target.report("limited the v2 role guest on the target to its access on the source")
+
+
+async def _read_guest(cluster: ClusterClients) -> Role:
+    """Return the role ``guest``. A missing role has no permissions."""
+    roles = await cluster.send(cluster.v2.auth.roles)
+    return next((role for role in roles if role.name == _GUEST), Role(_GUEST, (), ()))
+
+
 async def warn_of_extra_access(
     source: ClusterClients, target: ClusterClients, apis: Iterable[str]
 ) -> None:
     """
     Compare the accounts, and report a failure to do so instead of raising it.
+
+    The role ``guest`` is restricted first, since it may have changed on the source.
 
     :param apis: the API versions, ``"2"`` or ``"3"``.
     """
@@ -77,6 +117,8 @@ async def warn_of_extra_access(
     for api in apis:
         read = _read_v2_accounts if api == "2" else _read_v3_accounts
         try:
+            if api == "2":
+                await restrict_guest(source, target)
             for line in _describe_extra_access(await read(source), await read(target)):
                 target.report(f"warning: v{api} {line}")
             if api == "2" and await _opens_v2_to_guests(source, target):
@@ -94,6 +136,8 @@ async def warn_of_extra_access(
 def _describe_extra_access(source: _Accounts, target: _Accounts) -> Iterator[str]:
     allowed = source.access_by_account()
     for account, access in sorted(target.access_by_account().items()):
+        if account == f"role {_GUEST}" and access == _Access():
+            continue  # Deleting it would let authentication create an open one.
         if account not in allowed:
             yield f"{account} exists only on the target; delete it unless it is needed"
         elif not allowed[account].covers(access):
@@ -112,13 +156,17 @@ async def _read_v2_accounts(cluster: ClusterClients) -> _Accounts:
     accounts = _Accounts()
     for role in await cluster.send(cluster.v2.auth.roles):
         if role.name != _ROOT:
-            accounts.roles[role.name] = _Access(
-                read=tuple(map(_paths_matching, role.read)),
-                write=tuple(map(_paths_matching, role.write)),
-            )
+            accounts.roles[role.name] = _v2_access(role)
     for user in await cluster.send(cluster.v2.auth.users):
         accounts.users[user.name] = tuple(user.roles)
     return accounts
+
+
+def _v2_access(role: Role) -> _Access:
+    return _Access(
+        read=tuple(map(_paths_matching, role.read)),
+        write=tuple(map(_paths_matching, role.write)),
+    )
 
 
 def _paths_matching(pattern: str) -> Interval:

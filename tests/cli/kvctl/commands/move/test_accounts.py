@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from kvd.cli.kvctl.commands.move.accounts import copy_v2_accounts, copy_v3_accounts
+from kvd.cli.kvctl.commands.move.extra_access import warn_of_extra_access
+from kvd.client.v2 import Unauthorized
 
 
 def test_v2_accounts_are_copied_with_a_password_reset_notice(clusters):
@@ -47,3 +51,43 @@ def test_v3_users_and_roles_are_copied(clusters):
         "role/list": {},
     }.items():
         assert call(target, method, **message) == call(source, method, **message)
+
+
+def enable_v2_auth(cluster):
+    """Enable authentication, and return the accounts API as root."""
+    cluster.result_of(cluster.v2.auth.enable())
+    cluster.side.v2 = cluster.member.client(auth=("root", "sesame"))
+    return cluster.side.v2.auth
+
+
+@pytest.mark.parametrize("public", [(), ("/public/*",)])
+@pytest.mark.parametrize("is_enabled_first", [False, True])
+@pytest.mark.parametrize("changes_during_move", [False, True])
+def test_move_gives_guests_no_more_access_than_the_source_did(
+    clusters, public, is_enabled_first, changes_during_move
+):
+    source, target = clusters.source, clusters.target
+    anonymous = target.member.client()
+    for cluster in (source, target):
+        cluster.result_of(cluster.v2.auth.create_user("root", "sesame"))
+    auth = enable_v2_auth(source)
+    if is_enabled_first:
+        enable_v2_auth(target)
+    if changes_during_move:
+        clusters.finish(clusters.start(copy_v2_accounts(source.side, target.side)))
+    source.result_of(auth.remove_role("guest"))
+    if public:
+        source.result_of(auth.create_role("guest", write=public))
+    if changes_during_move:
+        step = warn_of_extra_access(source.side, target.side, ["2"])
+    else:
+        step = copy_v2_accounts(source.side, target.side)
+    clusters.finish(clusters.start(step))
+    if not is_enabled_first:
+        enable_v2_auth(target)
+    for request in (anonymous.get("/secret"), anonymous.set("/secret", "1")):
+        with pytest.raises(Unauthorized):
+            target.result_of(request)
+    if public:
+        target.result_of(anonymous.set("/public/key", "1"))
+    assert not any("delete it" in message for message in clusters.messages)
