@@ -17,8 +17,10 @@ from tests.integration.conftest import run
 from tests.support import polling
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import (
+    CHEAP_PASSWORDS,
     HOST,
     Implementation,
+    call_v3,
     cluster,
     free_ports,
     kill_all,
@@ -241,3 +243,14 @@ def test_migration_fails_if_url_never_responds():
     assert ended.returncode == 4
     (line,) = ended.stderr.splitlines()
     assert f"move: --from: {url}: " in line
+
+
+def test_failed_login_names_the_flag_of_the_cluster_that_rejected_it(make_cluster):
+    (closed,), (other,) = make_cluster(1, **CHEAP_PASSWORDS), make_cluster(1)
+    call_v3(closed, "auth/user/add", name="root", password="sesame")
+    call_v3(closed, "auth/user/grant", user="root", role="root")
+    call_v3(closed, "auth/enable")
+    for side, other_side in (("from", "to"), ("to", "from")):
+        flags = f"--{side}={closed.url}", f"--{other_side}={other.url}"
+        done = run(*KVCTL, "move", *flags, f"--{side}-user=root:wrong")
+        assert re.findall(r"--[\w-]*user", done.stderr) == [f"--{side}-user"]

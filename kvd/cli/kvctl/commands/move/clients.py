@@ -52,6 +52,7 @@ class ClusterClients:
 
     :param name: ``source`` or ``target``, for use in messages.
     :param retry_seconds: how long a request is retried.
+    :ivar last_error: the last permanent error, which shows which cluster raised it.
     """
 
     name: str
@@ -59,6 +60,7 @@ class ClusterClients:
     v3: V3Client
     report: Reporter
     retry_seconds: float = inf
+    last_error: ClientError | None = attrs.field(default=None, init=False)
     _reported_seconds: float = attrs.field(default=-inf, init=False)
 
     async def send(
@@ -73,9 +75,13 @@ class ClusterClients:
         """
         send = partial(request, *args, **kwargs)
         deadline = self.v3.clock.seconds() + self.retry_seconds
-        return await self.v3.retries.until_response(
-            send, retry_if=self._should_retry, deadline_seconds=deadline
-        )
+        try:
+            return await self.v3.retries.until_response(
+                send, retry_if=self._should_retry, deadline_seconds=deadline
+            )
+        except ClientError as error:
+            self.last_error = error
+            raise
 
     async def call(self, method: str, **message: Any) -> dict[str, Any]:  # noqa: ANN401
         """Call an idempotent v3 method by name, retrying transient errors."""

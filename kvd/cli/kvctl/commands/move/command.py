@@ -66,7 +66,7 @@ def run(context: Context) -> int:
                 _run_migration(context, reactor, source, target, shown)
             )
     except ClientError as problem:
-        raise library_error(problem, SERVER_ERROR) from None
+        raise _command_error(problem, source, target) from None
     except KeyboardInterrupt:
         context.warn("kvctl: interrupted; run the same command again to resume")
         raise
@@ -74,6 +74,20 @@ def run(context: Context) -> int:
     # This follows the report, because the stopped clients are waiting for that.
     run_coroutine(warn_of_extra_access(source, target, account_apis))
     return status
+
+
+def _command_error(
+    problem: ClientError, source: ClusterClients, target: ClusterClients
+) -> CommandError:
+    """Convert an error, with hints that name the flags of the cluster at fault."""
+    error = library_error(problem, SERVER_ERROR)
+    if source is not target:
+        sides = {"from": source, "to": target}
+        failed = [side for side in sides if sides[side].last_error is problem]
+        for flag in ("user", "cacert", "cert", "key"):
+            flags = " or ".join(f"--{side}-{flag}" for side in failed or sides)
+            error.hint = error.hint.replace(f"--{flag}", flags)
+    return error
 
 
 def _connect_clusters(
