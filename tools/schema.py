@@ -40,6 +40,7 @@ FILES = (
     "grpc/health/v1/health.proto",
     "kvdpb/migration.proto",
     "kvdpb/storage.proto",
+    "kvdpb/etcd_wal.proto",
 )
 PYTHON_TYPES = {
     FieldDescriptorProto.TYPE_BOOL: "bool",

@@ -46,6 +46,7 @@ from kvd.net.http.calls import STOPPED
 from kvd.net.http.exchange import AnyResponse, Request
 from kvd.net.listeners.listeners import ListenerGroup
 from kvd.net.listeners.service import CHILD_STOP_SECONDS, PortService
+from kvd.replica.storage.etcd_files import is_unconverted
 from kvd.replica.storage.open import open_storage
 from kvd.replica.storage.worker import ThreadWorker, Worker
 from kvd.server.components import Components, Environment
@@ -189,6 +190,8 @@ class KvdService(PortService):
             yield self._probes.service(self._metrics_ports)
         if config.autopilot:
             self._autopilot = self._create_autopilot()
+        if self._has_etcd_database():
+            yield self._create_conversion()
 
         yield (persistence := self._create_persistence())
         self._components = member = self._create_components(persistence.take_result())
@@ -255,6 +258,23 @@ class KvdService(PortService):
 
     def _create_worker(self) -> Worker:
         return self._worker or ThreadWorker(self.reactor, self._after_reading)
+
+    def _has_etcd_database(self) -> bool:
+        try:
+            return is_unconverted(self._disk, storage_settings(self.config).data_dir)
+        except OSError:
+            return False  # Opening the storage reports the error.
+
+    def _create_conversion(self) -> IService:
+        from kvd.server.conversion import ConversionService  # noqa: PLC0415 -- optional
+
+        return ConversionService(
+            config=self.config,
+            clock=self.reactor,
+            disk=self._disk,
+            worker=ThreadWorker(self.reactor, name="kvd-restore"),
+            on_waiting=self._process.waiting,
+        )
 
     def _create_persistence(self) -> PersistenceService:
         return PersistenceService(

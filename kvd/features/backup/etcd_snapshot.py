@@ -9,7 +9,7 @@ from typing import BinaryIO, Final
 
 from kvd.bootstrap.identity import CLUSTER_VERSION
 from kvd.errors import StorageError
-from kvd.features.backup.replay import ReplayedState
+from kvd.features.backup.replay import Progress, ReplayedState, with_progress
 from kvd.replica.apply.applier import Applier
 from kvd.store.bbolt.bolt_reader import BoltReader
 from kvd.store.bbolt.restore import database_to_snapshot
@@ -28,7 +28,9 @@ _CHUNK_BYTES: Final = 1 << 20
 _SECTOR_BYTES: Final = 512
 
 
-def load_etcd_snapshot(file: BinaryIO, *, skip_checksum: bool) -> ReplayedState:
+def load_etcd_snapshot(
+    file: BinaryIO, *, skip_checksum: bool, progress: Progress = lambda *_: None
+) -> ReplayedState:
     """
     Load a non-empty file into a state without v2 data or members.
 
@@ -49,12 +51,14 @@ def load_etcd_snapshot(file: BinaryIO, *, skip_checksum: bool) -> ReplayedState:
             raise StorageError(f"{error}, and it is not a kvd backup") from None
         if not skip_checksum:
             _verify_checksum(data)
-        history = database_to_snapshot(database)
+        history = with_progress(
+            database_to_snapshot(database), progress, "reading the database"
+        )
         run_to_completion(v3.prepare_restore(version=VERSION, chunks=history))()
-    return _state_from_v3_store(v3)
+    return _state_from_v3_store(v3, progress)
 
 
-def _state_from_v3_store(v3: V3) -> ReplayedState:
+def _state_from_v3_store(v3: V3, progress: Progress) -> ReplayedState:
     """Wrap a v3 store in a complete member state, with empty v2 data and no members."""
     auth = AuthStore()
     applier = Applier([auth, V2(auth=auth), v3], _empty_cluster_state())
@@ -62,7 +66,9 @@ def _state_from_v3_store(v3: V3) -> ReplayedState:
     # Serialize the state to a kvd snapshot and load it again, which also proves that a
     # member will be able to read the data.
     state = ReplayedState()
-    state.load_snapshot(applier.snapshot())
+    state.load_snapshot(
+        with_progress(applier.snapshot(), progress, "verifying the data")
+    )
     return state
 
 

@@ -5,6 +5,7 @@ Detects etcd data directories, to give migrating operators a clear error.
 
     <data-dir>/member/snap/db         since etcd 3.0
     <data-dir>/member/wal/*.wal       or in wal-dir; named like kvd's
+    <data-dir>/member/converted/      kvd's files, while they replace etcd's
 """
 
 from __future__ import annotations
@@ -14,6 +15,12 @@ from typing import Final
 
 from kvd.base.disk import Disk
 from kvd.errors import StorageError
+
+DATABASE: Final = "member/snap/db"
+"""The path of etcd's database, relative to the data directory."""
+
+STAGING: Final = "member/converted"
+"""Where a conversion creates kvd's files, relative to the data directory."""
 
 _WAL_SUFFIX: Final = ".wal"
 # An etcd WAL file starts with an 8-byte length and a checksum record (type 4).
@@ -28,24 +35,45 @@ def reject_etcd_files(disk: Disk, data_dir: str, wal_dir: str = "") -> None:
     :param wal_dir: the WAL directory, if it is not inside ``data_dir``.
     :raises StorageError: etcd's files were found.
     """
-    member = f"{data_dir}/member"
-    if not disk.exists(f"{member}/identity") and disk.exists(f"{member}/snap/db"):
-        raise _etcd_data_error(f"{member}/snap/db")
-    for directory in (f"{member}/wal", wal_dir):
+    if is_unconverted(disk, data_dir):
+        raise etcd_data_error(f"{data_dir}/{DATABASE}")
+    for directory in (f"{data_dir}/member/wal", wal_dir):
         # Ignore a missing file, since a running member may delete old WAL segments.
         with suppress(FileNotFoundError):
             for name in disk.list(directory) if directory else ():
                 if name.endswith(_WAL_SUFFIX):
                     path = f"{directory}/{name}"
-                    if disk.read(path, _RECORD_AT, len(_CHECKSUM)) == _CHECKSUM:
-                        raise _etcd_data_error(path)
+                    if is_etcd_wal(disk, path):
+                        raise etcd_data_error(path)
                     break
 
 
-def _etcd_data_error(path: str) -> StorageError:
+def is_etcd_wal(disk: Disk, path: str) -> bool:
+    """Return whether etcd wrote a WAL segment."""
+    return disk.read(path, _RECORD_AT, len(_CHECKSUM)) == _CHECKSUM
+
+
+def is_unconverted(disk: Disk, data_dir: str) -> bool:
+    """Return whether a directory has etcd's database, or is partly converted."""
+    return not disk.exists(f"{data_dir}/member/identity") and (
+        disk.exists(f"{data_dir}/{DATABASE}")
+        or disk.exists(f"{data_dir}/{STAGING}/member/identity")
+    )
+
+
+def etcd_data_error(path: str, detail: str = "") -> StorageError:
+    """
+    Return the error for etcd's files, which says how to migrate them.
+
+    :param detail: sentences about these particular files, with a trailing space.
+    """
     return StorageError(
-        "this is etcd data, which kvd cannot read and has left unchanged. Use a "
-        "different directory for kvd, and migrate v3 keys with kvd restore, or v2 "
-        "keys with kvctl export and kvctl import (with --api 2)",
+        f"this is etcd data, which kvd cannot read and has left unchanged. {detail}To "
+        "migrate, stop the clients, and with etcd running: (1) run etcdctl snapshot "
+        "save FILE. Then stop all members, and on each: (2) mv its data-dir and any "
+        "wal-dir aside, and (3) run etcdutl snapshot restore FILE with its --name, "
+        "--data-dir, --initial-cluster and --initial-advertise-peer-urls. kvd starts "
+        "on the result. A snapshot has no v2 keys; to keep those, use kvctl move "
+        "(docs/operations/migrating.rst, Choosing a method)",
         path=path,
     )

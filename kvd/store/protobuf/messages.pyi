@@ -1088,3 +1088,34 @@ class StoredRole(Message):
     name: str
     permission: Permission
     def __init__(self, *, name: str = ..., permission: Permission = ...) -> None: ...
+
+class EtcdWalRecord(Message):
+    type: int
+    data: bytes
+    def __init__(self, *, type: int = ..., data: bytes = ...) -> None: ...
+
+class EtcdWalMetadata(Message):
+    member_id: int
+    cluster_id: int
+    def __init__(self, *, member_id: int = ..., cluster_id: int = ...) -> None: ...
+
+class EtcdWalEntry(Message):
+    type: int
+    term: int
+    data: bytes
+    def __init__(
+        self, *, type: int = ..., term: int = ..., data: bytes = ...
+    ) -> None: ...
+
+class EtcdWalHardState(Message):
+    term: int
+    def __init__(self, *, term: int = ...) -> None: ...
+
+class EtcdWalConfigChange(Message):
+    member_id: int
+    context: bytes
+    def __init__(self, *, member_id: int = ..., context: bytes = ...) -> None: ...
+
+class EtcdWalSnapshot(Message):
+    index: int
+    def __init__(self, *, index: int = ...) -> None: ...
