@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import attrs
@@ -92,6 +92,7 @@ def load(
     read_file: Callable[[str], bytes],
     is_new: Callable[[str], bool],
     is_proxy: Callable[[str], bool] = lambda _: False,
+    is_usable: Callable[[str, str], bool] = lambda *_: False,
     default_host: Callable[[], str] = str,
     expand_path: Callable[[str], str] = str,
     memory_limit_bytes: int = 0,
@@ -107,6 +108,8 @@ def load(
     :param is_new: returns True if a data directory holds no member yet. The bootstrap
         options are validated only in that case.
     :param is_proxy: returns True if a data directory belongs to a proxy.
+    :param is_usable: returns True if a member can start on the existing data in a data
+        directory and a WAL directory.
     :param default_host: returns this machine's address on the default route, or an
         empty string.
     :param memory_limit_bytes: the process's memory limit, or 0 if it has none.
@@ -123,6 +126,8 @@ def load(
     collector.add_flags(flags, are_keywords=is_embedded)
     config = _build_config(collector, _NO_PORTS if is_embedded else {})
     config = secure_default_urls(_expand_paths(config, expand_path), collector.given)
+    if not is_embedded:
+        config = collector.choose_default_directory(config, is_new, is_usable)
     given, unreliable = collector.given, collector.options_with_unknown_value()
     config, lines = replace_localhost_defaults(config, given, default_host)
     collector.warnings.extend(lines)
@@ -140,10 +145,11 @@ def load(
             "heartbeat-interval: 50 instead"
         )
     if not proxy and "data-dir" not in unreliable and is_new(config.data_dir):
-        former = _former_data_dir(given, environ, is_embedded=is_embedded)
-        collector.check_first_start(
-            config, "" if not former or is_new(former) else former
-        )
+        others = [_former_data_dir(given, environ, is_embedded=is_embedded)]
+        if not is_embedded:
+            others += map(expand_path, collector.hidden_directories(config))
+        used = next((other for other in others if other and not is_new(other)), "")
+        collector.check_first_start(config, used)
     if proxy and not unreliable & {"proxy", "data-dir"} and is_new(config.data_dir):
         collector.problems.extend(proxy_problems(config, given))
     collector.warn_about_ignored_options()
@@ -159,6 +165,8 @@ def load_directories(
     flags: Sequence[tuple[str, str]],
     environ: Mapping[str, str],
     read_file: Callable[[str], bytes],
+    is_new: Callable[[str], bool] = lambda _: True,
+    is_usable: Callable[[str, str], bool] = lambda *_: False,
     expand_path: Callable[[str], str] = str,
 ) -> tuple[str, str]:
     """
@@ -181,7 +189,9 @@ def load_directories(
         needed.add("name")
     if needed & (collector.invalid | collector.duplicates):
         raise ConfigError(collector.problems)
-    return expand_path(config.data_dir), expand_path(config.wal_dir)
+    config = _expand_paths(config, expand_path)
+    config = collector.choose_default_directory(config, is_new, is_usable)
+    return config.data_dir, config.wal_dir
 
 
 def _former_data_dir(
@@ -214,6 +224,8 @@ class _SettingsCollector:
         self.is_transient = False
         self.has_unknown = False  # True if an option's name is unknown.
         self._ignored: dict[str, Setting] = {}
+        # The nonempty values in the configuration file, or None without a file.
+        self._file_values: dict[str, str] | None = None
 
     def options_with_unknown_value(self) -> frozenset[str]:
         """
@@ -248,6 +260,9 @@ class _SettingsCollector:
                 if given.is_repeated:
                     self.duplicates.add(name)
                 self._add_setting(name, given)
+            self._file_values = {
+                name: given.text for name, given in options.items() if given.text
+            }
 
     def add_environment(self, environ: Mapping[str, str]) -> None:
         """
@@ -302,18 +317,55 @@ class _SettingsCollector:
         if given.flag and not isinstance(error, UnusableValueError):
             self.unread = True
 
+    @property
+    def _has_default_data_dir(self) -> bool:
+        return "data-dir" not in self.given or self.given["data-dir"].is_default
+
+    def choose_default_directory(
+        self,
+        config: Config,
+        is_new: Callable[[str], bool],
+        is_usable: Callable[[str, str], bool],
+    ) -> Config:
+        """Use etcd's default directory if only that has data, as after its restore."""
+        etcd_default = f"{config.name}.etcd"
+        if not (self._has_default_data_dir and is_usable(etcd_default, config.wal_dir)):
+            return config
+        if is_new(config.data_dir):
+            return attrs.evolve(config, data_dir=etcd_default)
+        self.warnings.append(
+            f"data-dir: using {config.data_dir}, and ignoring the restored data in "
+            f"{etcd_default}; set data-dir to choose one of them"
+        )
+        return config
+
+    def hidden_directories(self, config: Config) -> Iterator[str]:
+        """Yield the data directories that the same settings can mean to etcd's user."""
+        if self._has_default_data_dir:
+            yield f"{config.name}.etcd"
+        elif self.given["data-dir"].where != f"{_VARIABLE} ETCD_DATA_DIR":
+            return
+        # Beside a file, etcd ignores variables, such as those of Debian's unit.
+        if (values := self._file_values) is not None:
+            name = values.get("name", _DEFAULTS.name)
+            yield values.get("data-dir", f"{name}.etcd")
+            if "name" not in self.given or not self.given["name"].flag:
+                yield values.get("data-dir", f"{name}.kvd")
+
     def check_first_start(self, config: Config, former_dir: str) -> None:
         """
         Validate the options that apply only to an empty data directory.
 
-        :param former_dir: an earlier release's default directory, if it holds a member.
+        :param former_dir: another directory that the operator may mean, if it has data.
         """
         unreliable = self.options_with_unknown_value()
         problems = [*bootstrap_problems(config, self.given, unreliable)]
         if former_dir:
             problems.append(
                 f"data-dir: {config.data_dir} is empty, but {former_dir} may hold this "
-                f"member's data; set data-dir to {former_dir}, or move that directory"
+                f"member's data; set data-dir to {former_dir}, or move that directory. "
+                "If it is etcd's, kvd leaves it unchanged and says how to migrate it. "
+                f"To start without that data, pass --data-dir {config.data_dir}"
             )
         self.problems.extend(problems)
         self.is_transient |= bool(problems)

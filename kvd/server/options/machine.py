@@ -5,13 +5,15 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from kvd.base.disk import RealDisk
 from kvd.base.process.cgroup import usable_memory_bytes
 from kvd.config.setting import FILE_BYTES_MAX
 from kvd.errors import StorageError
-from kvd.replica.storage.etcd_files import reject_etcd_files
+from kvd.replica.storage.data_dir import DataDir, StorageSettings
+from kvd.replica.storage.etcd_files import DATABASE, is_unconverted, reject_etcd_files
 from kvd.server.options.load import Loaded, load, load_directories
 
 IDENTITY_FILE: Final = "member/identity"
@@ -38,6 +40,7 @@ def load_on_this_machine(
         read_file=_read_file,
         is_new=lambda path: _is_new_member(os.path.join(run_dir, path)),
         is_proxy=lambda path: _is_proxy(os.path.join(run_dir, path)),
+        is_usable=partial(_is_usable, run_dir),
         default_host=_default_route_address,
         memory_limit_bytes=usable_memory_bytes(),
         expand_path=lambda path: _expand_home(path, run_dir),
@@ -54,6 +57,8 @@ def directories_on_this_machine(
         flags=flags,
         environ=environ,
         read_file=_read_file,
+        is_new=_is_new_member,
+        is_usable=partial(_is_usable, ""),
         expand_path=lambda path: _expand_home(path, ""),
     )
 
@@ -88,8 +93,29 @@ def _is_new_member(data_dir: str) -> bool:
         # The directory has etcd's files. That error is reported later, when it is
         # opened.
         return False
+    except PermissionError:
+        # Only etcd's own user can look inside its directory.
+        return not os.path.isdir(data_dir)
     except OSError:
         pass
+    return True
+
+
+def _is_usable(run_dir: str, data_dir: str, wal_dir: str) -> bool:
+    """Return whether a directory has kvd's data, or data that a start converts."""
+    disk = RealDisk()
+    data_dir = os.path.abspath(os.path.join(run_dir, data_dir))
+    wal_dir = wal_dir and os.path.abspath(os.path.join(run_dir, wal_dir))
+    data = DataDir(disk, StorageSettings(data_dir=data_dir, wal_dir=wal_dir))
+    try:
+        if not is_unconverted(disk, data_dir):
+            return disk.exists(data.identity_path)
+        if disk.exists(f"{data_dir}/{DATABASE}"):
+            from kvd.features.backup import etcd_restore  # noqa: PLC0415 -- optional
+
+            etcd_restore.read_restored_cluster(disk, data)
+    except (OSError, StorageError):
+        return False
     return True
 
 

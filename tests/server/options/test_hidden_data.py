@@ -1,0 +1,82 @@
+"""A new member does not start while its options hide a directory that has data."""
+
+import errno
+
+import pytest
+
+from kvd.errors import ConfigError
+from kvd.server.options import machine
+from kvd.server.options.machine import directories_on_this_machine, load_on_this_machine
+
+ETCD, KVD = "member/snap/db", "member/identity"
+DEBIAN = {"ETCD_NAME": "host", "ETCD_DATA_DIR": "debian"}
+
+
+@pytest.fixture
+def create(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    def create(path, text=""):
+        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / path).write_text(text)
+
+    return create
+
+
+@pytest.mark.parametrize(
+    ("file", "environ", "hidden", "content"),
+    [
+        ("", {}, "default.etcd", ETCD),
+        ("name: one", {}, "one.etcd", ETCD),
+        ("", {"KVD_DEFAULT_DATA_DIR": "image"}, "default.etcd", ETCD),
+        ("data-dir: own", DEBIAN, "own", KVD),
+        ("data-dir: own", DEBIAN, "own", ETCD),
+        ("name: one", DEBIAN, "one.etcd", ETCD),
+        ("name: one", DEBIAN, "one.kvd", KVD),
+        ("name: one", {"ETCD_NAME": "host"}, "one.etcd", ETCD),
+    ],
+)
+def test_hidden_data_prevents_a_first_start_without_the_data_dir_flag(
+    create, file, environ, hidden, content
+):
+    create("kvd.yml", file)
+    flags = [("config", "kvd.yml")] if file else []
+    data_dir = load_on_this_machine(flags=flags, environ=environ).config.data_dir
+    create(f"{hidden}/{content}")
+    with pytest.raises(ConfigError, match=f"{hidden} may hold.*--data-dir {data_dir}"):
+        load_on_this_machine(flags=flags, environ=environ)
+    load_on_this_machine(flags=[*flags, ("data-dir", data_dir)], environ=environ)
+    create(f"{data_dir}/{KVD}")
+    load_on_this_machine(flags=flags, environ=environ)
+
+
+def test_etcd_directory_of_another_user_prevents_a_first_start(create, monkeypatch):
+    def deny(disk, path):
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    create("default.etcd/unknown")
+    monkeypatch.setattr(machine, "reject_etcd_files", deny)
+    with pytest.raises(ConfigError, match=r"default\.etcd may hold"):
+        load_on_this_machine(flags=[], environ={})
+
+
+@pytest.mark.parametrize("content", [ETCD, KVD])
+def test_etcd_directory_affects_no_embedded_member_or_configured_one(create, content):
+    create(f"default.etcd/{content}")
+    create("kvd.yml", "data-dir: default.kvd")
+    for loaded in (
+        load_on_this_machine(flags=[], environ={}, is_embedded=True),
+        load_on_this_machine(flags=[("config", "kvd.yml")], environ={}),
+    ):
+        assert loaded.config.data_dir == "default.kvd"
+
+
+def test_member_and_its_backup_job_choose_the_same_default_directory(create):
+    create("kvd.yml", "name: one")
+    for directory in ("one.etcd", "one.kvd"):
+        create(f"{directory}/{KVD}")
+        loaded = load_on_this_machine(flags=[("config", "kvd.yml")], environ={})
+        assert loaded.config.data_dir == directory
+        found = directories_on_this_machine("kvd.yml", flags=[], environ={})
+        assert found == (directory, "")
+    assert "ignoring the restored data in one.etcd" in loaded.warnings[0]
