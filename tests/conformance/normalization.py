@@ -141,7 +141,8 @@ def normalize_response(
         *(
             _normalize_header(name, value, moving=moving)
             for name, value in response.headers
-            # kvd adds this for the origins that ``cors`` names (differences.rst).
+            # kvd adds this for the origins that ``cors`` names
+            # (differences-appendix.rst).
             if name != "Access-Control-Allow-Credentials"
         ),
         f"({response.framing}{'' if response.complete else ', not complete'})",
