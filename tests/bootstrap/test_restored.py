@@ -1,9 +1,11 @@
 """Members that restore a backup form one cluster, or wait and say why."""
 
+from contextlib import suppress
+
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from kvd.errors import ConfigError, ExpectedByPeer
+from kvd.errors import ConfigError, DataLost, ExpectedByPeer
 from tests.bootstrap.growing_cluster import listed
 from tests.bootstrap.restored_cluster import RestoredCluster
 
@@ -110,3 +112,17 @@ def test_member_restored_alone_ignores_peers_that_were_not_restored(cluster, pee
     cluster.run(*(cluster.hosts if peers == "old" else cluster.others), seconds=5)
     cluster.restore(cluster.first, is_alone=True)
     assert cluster.first in cluster.run(cluster.first, seconds=5)
+
+
+def test_directory_of_an_earlier_restore_cannot_stop_the_new_members(cluster):
+    """Both restores have the same member and cluster IDs."""
+    cluster.restore(*cluster.hosts)
+    cluster.run(*cluster.hosts, seconds=5)
+    earlier = cluster.first.disk
+    cluster.restore(*cluster.hosts)
+    cluster.run(*cluster.hosts, seconds=5)
+    cluster.first.kill()
+    cluster.first.disk = earlier
+    with suppress(DataLost):
+        cluster.run(cluster.first)
+    assert cluster.run() == cluster.others
