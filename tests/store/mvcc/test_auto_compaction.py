@@ -80,13 +80,14 @@ def member():
     return Member()
 
 
-def test_only_automatic_compactions_call_the_callback(member):
+def test_automatic_compactions_are_distinguished_from_those_of_clients(member):
     compactions = []
     member.v3.auto_compacted = lambda: compactions.append(member.v3.compacted_revision)
     member.put(b"a")
     member.compact(is_member=False)
     member.age()
     assert compactions == [4]
+    assert [*filter(member.v3.watchers.is_auto_compacted, range(6))] == [2, 3]
 
 
 @pytest.mark.parametrize("key_range", [PREFIX, (b"a", b"a\0"), (b"a2", b"a2\0")])
