@@ -51,7 +51,7 @@ _AUTHORITY_DAYS: Final = 3650.0
 _CRL: Final = "crl.pem"
 _ISSUED: Final = "issued.crt"
 _REVOKED: Final = "revoked.crt"
-_HOST_NAME: Final = re.compile(r"[\w*.-]+")
+_HOST_NAME: Final = re.compile(r"[\w*.-]++")
 _REPLACE_CA: Final = (
     "replace the CA (docs/operations/changing-a-cluster.rst, Replacing the CA)"
 )
