@@ -26,6 +26,7 @@ from typing import Final
 
 from kvd.base.atomic_file import atomic_writer
 from kvd.base.disk import Disk
+from kvd.base.process.allocator import malloc_trim
 from kvd.bootstrap.directories import storage_settings
 from kvd.bootstrap.high_water import HighWaterMark
 from kvd.config import Config
@@ -80,7 +81,9 @@ def convert(disk: Disk, config: Config, progress: Progress) -> None:
                 _install(disk, data, DataDir(disk, staging))
     except OSError as error:
         raise storage_error_from(error, data.data_dir) from error
-    gc.collect()  # Free the converted state before the member loads it again.
+    # Free the converted state, which took twice what the member is about to load.
+    gc.collect()
+    malloc_trim()
 
 
 def _check(disk: Disk, data: DataDir, config: Config) -> NewCluster | None:
