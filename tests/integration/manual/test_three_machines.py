@@ -78,6 +78,8 @@ def test_three_machines_tutorial_works_from_a_member_and_a_workstation(
     first.type([Line("unset KVCTL_ENDPOINTS"), *degraded.lines])  # through loopback
 
     restart, recovered = steps(PAGE, "Bringing the machine back")
+    # Until init has reaped the killed member, twistd takes it for a running one.
+    second.terminal.type("while kill -0 $(cat twistd.pid); do sleep 0.1; done")
     second.do(restart)
     second.wait_until_healthy()
     run_on_clients([recovered])
