@@ -975,6 +975,28 @@ def test_proofs_of_a_crowd_are_charged_to_it_and_delay_nobody(proving, monkeypat
     assert other not in flows[10:]
 
 
+@pytest.mark.source_only("patches compiled code")
+def test_request_waits_for_only_one_proof_of_its_connection(proving, monkeypatch):
+    step, order = IdleProof.step, []
+    monkeypatch.setattr(IdleProof, "step", lambda it: order.append("step") or step(it))
+    for _ in range(20):
+        proving.watch(b"a", b"b", start_revision=3)
+    scheduler = proving.service.scheduler
+    scheduler.queue_task(lambda: order.append("request"), proving.call.flow)
+    proving.iterate()
+    assert order.index("request") == 1
+
+
+@pytest.mark.parametrize("canceled", [0, 1])
+def test_queued_proofs_run_after_another_watcher_is_canceled(proving, canceled):
+    for _ in range(2):
+        proving.watch(b"a", b"b", start_revision=3)
+    proving.cancel(canceled)
+    proving.put(b"a")
+    resumed = [number for number, text in proving.take_responses() if text == "+a5"]
+    assert sorted(resumed) == [1 - canceled, 2]
+
+
 def test_compacted_event_waits_for_a_client_that_is_not_reading(harness):
     harness.put(b"a")
     compact_automatically(harness)
