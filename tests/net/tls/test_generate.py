@@ -14,6 +14,7 @@ from cryptography import x509
 from twisted.internet.task import Clock
 
 from kvd.net.certificate_names import certificate_hosts
+from kvd.net.tls.certificates import make_ca
 from kvd.net.tls.generate import generate
 from kvd.net.tls.port import TlsPort
 from kvd.net.tls.settings import TlsSettings
@@ -230,3 +231,22 @@ def test_certificates_that_cannot_work_are_reissued(tmp_path, flag, fault):
     make_certificates([str(tmp_path), flag])
     ports = port(tmp_path, "server"), port(tmp_path, "client-anna")
     assert TlsSession(*ports, host="kvd1").output
+
+
+def test_kept_certificate_of_another_ca_causes_a_warning(tmp_path):
+    generate_days_ago(tmp_path, 0)
+    other = make_ca("another CA", now=NOW, days=3650)
+    (tmp_path / "ca.pem").write_bytes(other.certificate_pem)
+    (tmp_path / "ca.key").write_bytes(other.key_pem)
+    result = run_kvctl("certificates", str(tmp_path), "--client=anna")
+    assert "client-anna.pem is from another CA" in result.err
+
+
+def test_renewal_of_a_misspelled_client_causes_a_warning(tmp_path):
+    generate_days_ago(tmp_path, 0)
+    result = run_kvctl("certificates", str(tmp_path), "--renew", "--client=ana")
+    assert "ana is a new client" in result.err
+
+
+def test_empty_host_is_ignored(tmp_path):
+    assert run_kvctl("certificates", str(tmp_path), "--host", "").status == 0
