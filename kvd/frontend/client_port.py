@@ -51,7 +51,7 @@ from kvd.net.http.screening import (
 )
 from kvd.net.http2.connection import Http2Connection
 from kvd.net.http2.startup import contains_request
-from kvd.net.tls.port import has_offered_http1, has_peer_certificate
+from kvd.net.tls.port import has_peer_certificate
 
 if TYPE_CHECKING:
     from twisted.web import server
@@ -205,14 +205,14 @@ class ClientPort(HttpPort):
             self.authorization.attribute_to_user(request, root)
         return root is not None
 
-    def accepts_http2_early(self, transport: object, data: bytes) -> bool:
+    def accepts_http2_early(self, data: bytes) -> bool:
         """
-        Accept a client that has sent a request, or that also speaks HTTP/1.
+        Accept a client that has sent a request.
 
         A gRPC client waits for the server's settings, and uses other members meanwhile.
         It must not get them yet, or a share of its calls would be held here.
         """
-        return contains_request(data) or has_offered_http1(transport)
+        return contains_request(data)
 
     def create_http2_connection(self, client: ClientIdentity) -> PortConnection:
         """Create the HTTP/2 connection that serves a client's gRPC and HTTP calls."""

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 
 import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import put, put_v3, write
+from tests.support.polling import until
 from tests.support.servers import HOST, kill_all, start_all
 from tests.support.tls_members import CertificateDirectory, secure_port, tls_cluster
 
@@ -48,6 +50,32 @@ def test_live_updates_work_over_http2(visit, start):
         page.evaluate("performance.getEntriesByType('navigation')[0].nextHopProtocol")
         == "h2"
     )
+
+
+def test_browser_reaches_a_starting_member_over_http2(visit, files, tmp_path):
+    member, _ = members = tls_cluster(tmp_path, files, 2)
+    member.options["client-transport-security"] = {
+        "cert-file": files.file("server.pem"),
+        "key-file": files.file("server.key"),
+    }
+
+    def is_live():
+        with suppress(OSError):
+            return member.fetch("/livez")[0] == 200
+
+    try:
+        start_all(members)
+        kill_all(members)
+        member.start()
+        until(is_live)
+        url = f"https://{HOST}:{secure_port(member)}"
+        page = visit(url, "", ignore_https_errors=True).page
+        expect(page.locator("body")).to_contain_text(member.name)
+        protocol = "performance.getEntriesByType('navigation')[0].nextHopProtocol"
+        assert page.evaluate(protocol) == "h2"
+        page.close()
+    finally:
+        kill_all(members)
 
 
 def test_client_certificate_identifies_the_user(visit, start, files):

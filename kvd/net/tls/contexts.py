@@ -116,8 +116,9 @@ def _select_protocol(connection: SSL.Connection, offered: list[bytes]) -> Any:  
 
     If the client offers neither, the handshake continues without ALPN.
     """
-    if isinstance(connection, VerifiedConnection):
-        connection.has_offered_http1 = _HTTP in offered
-        if connection.speaks_http2 and _HTTP2 in offered:
-            return _HTTP2
+    speaks_http2 = (
+        isinstance(connection, VerifiedConnection) and connection.speaks_http2
+    )
+    if speaks_http2 and _HTTP2 in offered:
+        return _HTTP2
     return _HTTP if _HTTP in offered else SSL.NO_OVERLAPPING_PROTOCOLS

@@ -55,7 +55,6 @@ class VerifiedConnection(SSL.Connection):
     :param host: the name or IP address for which the other side's certificate must be
         valid, or None for any.
     :param on_rejected: called with ``rejection`` during the handshake.
-    :ivar has_offered_http1: whether the client listed HTTP/1.1 in ALPN.
     :ivar issuer: the certificate that was accepted last, while verification runs.
     :ivar leaf: the other side's certificate, once an outbound connection accepts it.
     :ivar rejection: why the other side's certificate was rejected, or "".
@@ -71,7 +70,6 @@ class VerifiedConnection(SSL.Connection):
     ) -> None:
         super().__init__(context, None)
         self.speaks_http2 = speaks_http2
-        self.has_offered_http1 = False
         self._host = host
         self._on_rejected = on_rejected
         self.issuer: x509.Certificate | None = None
