@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from kvd.frontend.grpc.held_calls import HeldCall
 from kvd.frontend.grpc.messages import ENCODINGS
 from kvd.frontend.grpc.metadata import CONTENT_TYPE, read_metadata, trailers_only_error
 from kvd.frontend.grpc.streaming import StreamingMethod
@@ -70,6 +72,17 @@ class Services:
         """
         Return the handler for an HTTP/2 request, or None if it is not a gRPC call.
         """
+        port, receiver = self._port, self._route(headers, client)
+        if receiver is None or port.is_open:
+            return receiver
+        headers.is_frequent = False  # Each held call needs a receiver of its own.
+        # Screening depends on the store, so route the call again when it starts.
+        route = partial(self._route, client=client)
+        return HeldCall(route, port.clock, port.admission.deadlines)
+
+    def _route(
+        self, headers: RequestHeaders, client: ClientIdentity
+    ) -> StreamReceiver | None:
         fields = dict(headers.fields)
         kind = fields.get(b"content-type", b"")
         is_call = kind.startswith(CONTENT_TYPE)

@@ -30,7 +30,6 @@ from kvd.net.http.write_buffer import (
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.http_requests import HttpRequests
-from kvd.net.http2.startup import HeldCall
 from kvd.net.http2.stream import Http2Stream, RequestHeaders, StreamReceiver
 
 if TYPE_CHECKING:
@@ -57,13 +56,8 @@ def _assign_stream_receiver(
     receiver = receiver_for(headers, http.client)
     if receiver is None:
         headers.receiver = http  # The port itself holds all but the early routes.
-    elif http.server.is_open:
-        headers.receiver = receiver
     else:
-        headers.is_frequent = False  # Each held call needs a receiver of its own.
-        headers.receiver = HeldCall(
-            partial(_assign_stream_receiver, receiver_for, http)
-        )
+        headers.receiver = receiver
 
 
 def _start_held_stream(stream: Http2Stream) -> None:

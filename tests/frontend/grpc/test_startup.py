@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-import pytest
+import gc
 
+import pytest
+from twisted.internet.defer import Deferred
+
+from kvd.frontend.grpc.held_calls import HeldCall
 from kvd.net.http2 import frames
 from kvd.store.protobuf import messages as pb
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort, framed, grpc_status
@@ -87,3 +91,59 @@ def test_held_call_is_rejected_as_unprocessed_at_shutdown(port, client):
     assert refused in [
         (frame[0], frame[-1]) for frame in read_frames(client.client.output)
     ]
+
+
+@pytest.mark.parametrize("path", [PUT, WATCH])
+def test_held_call_fails_at_its_deadline(port, client, path):
+    response = client.call(path, b"", ("grpc-timeout", "1S"))
+    port.clock.advance(1.2)
+    client.settle()
+    assert grpc_status(response)[0] == 4
+    start_serving(client)
+    assert not port.callers
+
+
+def test_held_write_is_not_executed_just_after_its_deadline(port, client):
+    response = client.call(PUT, b"", ("grpc-timeout", "10m"))
+    port.clock.advance(0.02)
+    start_serving(client)
+    assert (grpc_status(response)[0], port.requests) == (4, [])
+
+
+def test_held_call_starts_with_the_rest_of_its_timeout(port, client):
+    port.put_result = Deferred()
+    response = client.call(PUT, b"", ("grpc-timeout", "3S"))
+    port.clock.advance(2)
+    start_serving(client)
+    port.clock.advance(0.8)
+    client.settle()
+    assert (len(port.requests), response.header_blocks) == (1, [])
+    port.clock.advance(0.4)
+    client.settle()
+    assert grpc_status(response)[0] == 4
+
+
+@pytest.mark.parametrize("end", ["reset", "lose", "drain"])
+def test_held_call_that_has_ended_keeps_no_deadline(port, client, end):
+    client.call(PUT, b"", ("grpc-timeout", "1H"))
+    if end == "reset":
+        client.h2.reset_stream(1)
+        client.settle()
+    elif end == "lose":
+        client.client.lose()
+    else:
+        port.site.drain(5)
+    port.settle()
+    assert not port.site.admission.deadlines._calls
+
+
+def test_held_call_that_is_reset_is_freed_without_the_garbage_collector(client):
+    def count_held_calls():
+        return sum(type(it) is HeldCall for it in gc.get_objects())
+
+    gc.collect()
+    before = count_held_calls()
+    for _ in range(10):
+        client.h2.reset_stream(client.open(PUT, ("grpc-timeout", "1H")))
+        client.settle()
+    assert count_held_calls() == before
