@@ -8,6 +8,7 @@ import tracemalloc
 import pytest
 from twisted.internet.defer import CancelledError
 
+from kvd.base.sorted_map import SortedMap
 from kvd.errors import KvdError, UnavailableReason
 from kvd.frontend.v3 import calls
 from kvd.frontend.v3.calls import Caller, ChunkedMessage, build_rpc_table
@@ -537,6 +538,41 @@ def test_transaction_of_one_range_agrees_with_the_general_path(harness, read, re
     counted = counts.ranges
     assert harness.call("Txn", pb.TxnRequest(success=reads)) == general
     assert counts.ranges == 2 * counted
+
+
+@pytest.mark.parametrize("limit", [0, 50])
+@pytest.mark.parametrize("keys_only", [False, True])
+def test_transaction_of_one_long_range_agrees_with_the_general_path(
+    harness, limit, keys_only
+):
+    for number in range(60):
+        put(harness, b"%d" % number, bytes(500))
+    read = pb.RangeRequest(**EVERYTHING, limit=limit, keys_only=keys_only)
+    reads = [operation(range=read)]
+    general = harness.call("Txn", pb.TxnRequest(success=reads, failure=reads))
+    assert harness.call("Txn", pb.TxnRequest(success=reads)) == general
+
+
+@pytest.mark.source_only("patches compiled code")
+@pytest.mark.parametrize("other", ["nothing", "range", "put"])
+def test_range_in_a_transaction_reads_only_its_limit_once(harness, monkeypatch, other):
+    for number in range(60):
+        put(harness, b"%02d" % number, bytes(500))
+    operations = [operation(range=pb.RangeRequest(**EVERYTHING, limit=45))]
+    if other == "range":
+        operations.append(operation(range=pb.RangeRequest(key=b"z")))
+    elif other == "put":
+        operations.insert(0, operation(put=pb.PutRequest(key=b"z")))
+    read, range_items = [], SortedMap.range_items
+
+    def record(*arguments):
+        keys, records = range_items(*arguments)
+        read.extend(keys)
+        return keys, records
+
+    monkeypatch.setattr(SortedMap, "range_items", record)
+    harness.call("Txn", pb.TxnRequest(success=operations))
+    assert read == [b"%02d" % number for number in range(45)]
 
 
 def test_range_in_the_failure_branch_is_not_read_without_a_failed_comparison(harness):
