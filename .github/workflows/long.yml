@@ -32,6 +32,8 @@ jobs:
           - target: compiled neighbors
           - target: bad-network
             packages: nftables
+          - target: file-systems
+            packages: xfsprogs btrfs-progs
           - target: s3
             conda: seaweedfs
     container:
