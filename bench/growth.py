@@ -26,9 +26,9 @@ import attrs
 import grpc
 
 from bench.conditions import etcd_version, observe_machine, use_build
+from bench.disks import RESULTS, describe_disk
 from bench.growth_rows import PAGE_KEYS, Row, Scenario
 from bench.report import ETCD, NATIVE, PURE, ROOT, GrowthRounds, growth_table
-from bench.run import RESULTS
 from bench.table import BenchFailed, align_columns
 from bench.v3_loads import V3Client
 from kvd.testing import ServerFailed
@@ -229,11 +229,17 @@ def main() -> int:
     except (BenchFailed, ServerFailed) as failed:
         print(failed, file=sys.stderr)
         return 1
-    machine = describe_machine()
-    document = {"machine": machine, "builds": builds, "etcd": version, "growth": rounds}
+    machine, disk = describe_machine(), describe_disk(arguments.data_dir)
+    document = {
+        "machine": machine,
+        "disk": disk,
+        "builds": builds,
+        "etcd": version,
+        "growth": rounds,
+    }
     text = json.dumps(document, indent=1, default=attrs.asdict)
     arguments.json.write_text(text + "\n", encoding="utf-8")
-    print(f"machine  {machine}")
+    print(f"machine  {machine}\ndisk     {disk}")
     for build in builds.values():
         print(f"kvd      {build}")
     print("\nCPU milliseconds per operation. Ratios are etcd / kvd at the largest N.")

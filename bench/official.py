@@ -35,13 +35,13 @@ from statistics import median
 import attrs
 
 from bench.conditions import etcd_version, observe_machine, use_build
+from bench.disks import DATA_DIR_HELP, RESULTS, data_directory, describe_disk
 from bench.table import BenchFailed, align_columns
 from bench.v3_loads import V3Client
 from kvd.store.protobuf import messages as pb
 from kvd.testing import ServerFailed
 from tests.support.servers import HOST, Implementation, Server, cluster, kill_all
 
-RESULTS = Path(__file__).parent / "results"
 MANY = "--conns=100 --clients=1000"
 SOME = "--conns=10 --clients=100"
 PUT = "put --key-size=8 --sequential-keys --val-size=256"
@@ -312,11 +312,12 @@ def _run(
     workloads: Sequence[Workload],
     builds: Mapping[str, str],
     size: int,
+    directory: Path,
 ) -> Rows:
     """Run all rounds on clusters of one size."""
     rows: Rows = {}
     for number in range(arguments.rounds):
-        with _clusters(arguments.etcd, builds, size, arguments.data_dir) as clusters:
+        with _clusters(arguments.etcd, builds, size, directory) as clusters:
             for position, workload in enumerate(workloads):
                 step = number * len(workloads) + position + 1
                 progress = f"{SIZES[size]}, {step}/{arguments.rounds * len(workloads)}"
@@ -369,9 +370,8 @@ def _arguments() -> argparse.Namespace:
     add(
         "--data-dir",
         type=Path,
-        default=RESULTS,
         metavar="DIR",
-        help="directory for the servers' data, which should be on a real disk",
+        help=DATA_DIR_HELP,
     )
     arguments = parser.parse_args()
     arguments.benchmark = os.path.abspath(arguments.benchmark)
@@ -405,21 +405,22 @@ def main() -> int:
         directory = os.path.abspath(arguments.build)
         builds = {str(use_build(directory)): directory, **builds}
     version = etcd_version(arguments.etcd)
-    arguments.data_dir.mkdir(parents=True, exist_ok=True)
-    describe_machine = observe_machine()
     try:
-        results = {
-            size: _run(arguments, by_size[size], builds, size) for size in by_size
-        }
+        with data_directory(arguments.data_dir, gibibytes=8) as place:
+            describe_machine, disk = observe_machine(), describe_disk(place)
+            results = {
+                size: _run(arguments, by_size[size], builds, size, place)
+                for size in by_size
+            }
     except (BenchFailed, ServerFailed) as failed:
         print(failed, file=sys.stderr)
         return 1
     machine = describe_machine()
     arguments.json.parent.mkdir(parents=True, exist_ok=True)
-    document = {"machine": machine, "etcd": version, "members": results}
+    document = {"machine": machine, "disk": disk, "etcd": version, "members": results}
     text = json.dumps(document, indent=1, default=attrs.asdict)
     arguments.json.write_text(text + "\n", encoding="utf-8")
-    print(f"machine  {machine}\netcd     {version}")
+    print(f"machine  {machine}\ndisk     {disk}\netcd     {version}")
     for build in builds:
         print(f"\nkvd      {build}")
         for size, rows in results.items():

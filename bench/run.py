@@ -11,11 +11,11 @@ Run from the root of the project::
     .venv/bin/python -m bench run --sizing 0.5 2 4
 
 Both servers run on the loopback interface and are loaded in alternating rounds, so
-background activity affects them about equally. They keep their data in ``--data-dir``,
-which should be on a real disk. The table shows ratios. Absolute numbers depend mostly
-on the machine, so they are written only to the JSON file.
+background activity affects them about equally. They keep their data on ext4 with a
+journal, or in ``--data-dir``. The table shows ratios. Absolute numbers depend mostly on
+the machine, so they are written only to the JSON file.
 
-Two lines above the table say whether the machine was quiet and which build was used.
+The lines above the table name the machine's load, the file system and the build.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from functools import partial
 from itertools import product
+from math import ceil
 from pathlib import Path
 from typing import Any
 
@@ -39,10 +40,19 @@ import attrs
 
 from bench import failover, faults, large, secure, v3_loads
 from bench.conditions import etcd_version, observe_machine, use_build
+from bench.disks import DATA_DIR_HELP, RESULTS, data_directory, describe_disk
 from bench.loads import KEYS, fan_out, load_keys, wrk
-from bench.table import BenchFailed, BenchResult, Measurement, align_columns, table
+from bench.table import (
+    BenchFailed,
+    BenchResult,
+    Measurement,
+    align_columns,
+    flush_table,
+    table,
+)
 from kvd.net.tls.generate import generate
 from kvd.testing import ServerFailed
+from tests.support.file_systems import count_flushes
 from tests.support.servers import (
     HOST,
     Implementation,
@@ -55,7 +65,6 @@ from tests.support.servers import (
     start_all,
 )
 
-RESULTS = Path(__file__).parent / "results"
 NAMES = {1: "", 3: ", three members"}
 # Puts of 16 KiB can exceed the default quota within one row.
 QUOTA = {"quota-backend-bytes": 8 << 30}
@@ -181,7 +190,9 @@ class Bench:
             for name, load, count in rows:
                 method, query = LOADS[load]
                 measure = partial(self._wrk, method, connections=count, query=query)
-                self._rounds(name, "requests/s", servers, measure)
+                self._rounds(
+                    name, "requests/s", servers, measure, writes=method == "PUT"
+                )
 
     def _wrk(
         self, method: str, server: Server, *, tls: bool = False, **options: Any
@@ -215,7 +226,7 @@ class Bench:
                 measure = partial(
                     self._wrk, method, connections=count, reconnect=reconnect, tls=True
                 )
-                self._rounds(name, unit, servers, measure)
+                self._rounds(name, unit, servers, measure, writes=method == "PUT")
 
     def _fan_out(self) -> None:
         name = f"one event to {self._size.watchers} long-polls"
@@ -288,7 +299,9 @@ class Bench:
                         seconds=self._size.seconds,
                     )
 
-                self._rounds(name, "calls/s", servers, measure)
+                self._rounds(
+                    name, "calls/s", servers, measure, writes=call in v3_loads.WRITES
+                )
             if self._wanted(watched):
                 self._rounds(
                     watched,
@@ -323,7 +336,9 @@ class Bench:
                     streams=streams,
                     seconds=self._size.seconds,
                 )
-                self._rounds(name, "calls/s", servers, measure)
+                self._rounds(
+                    name, "calls/s", servers, measure, writes=call in v3_loads.WRITES
+                )
 
     def _failovers(self) -> None:
         rows = []
@@ -352,7 +367,10 @@ class Bench:
         *,
         less_is_better: bool = False,
         rounds: int | None = None,
+        writes: bool = False,
     ) -> None:
+        if writes:
+            measure = partial(self._measure_with_flushes, measure)
         loads: dict[str, list[Measurement]] = {who: [] for who in servers}
 
         def run(numbers: range) -> list[BenchResult]:
@@ -370,6 +388,14 @@ class Bench:
             figures = run(range(first, self._size.rounds_max))
         self.figures += figures
         _log(f"{name}: {' '.join(f'{figure.ratio:.2f}' for figure in figures)}")
+
+    def _measure_with_flushes(
+        self, measure: Callable[[Server], Measurement], server: Server
+    ) -> Measurement:
+        before = count_flushes(self._directory)
+        load = measure(server)
+        flushes = count_flushes(self._directory) - before
+        return attrs.evolve(load, flushes=flushes / (load.value * self._size.seconds))
 
     def _pair_with_etcd(
         self,
@@ -529,9 +555,8 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--data-dir",
         type=Path,
-        default=RESULTS,
         metavar="DIR",
-        help="directory for the servers' data",
+        help=DATA_DIR_HELP,
     )
     parser.add_argument(
         "--subject",
@@ -562,6 +587,14 @@ def _sizing_cases(arguments: argparse.Namespace) -> list[large.SizingCase]:
     ]
 
 
+def _disk_gibibytes(arguments: argparse.Namespace) -> int:
+    """Return enough space for all members of a run."""
+    if arguments.sizing:
+        members = 4 if arguments.follower else 2
+        return 4 + ceil(6 * members * max(arguments.sizing))
+    return (6 if arguments.quick else 16) * max(len(arguments.etcd), 1)
+
+
 def main() -> int:
     arguments = _arguments()
     try:
@@ -577,21 +610,19 @@ def main() -> int:
     if arguments.rounds:
         size = attrs.evolve(size, rounds=arguments.rounds, rounds_max=arguments.rounds)
     build = use_build(arguments.build)
-    describe_machine = observe_machine()
-    arguments.data_dir.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=arguments.data_dir) as directory:
-        place = Path(directory).resolve()
-        bench = Bench(size, arguments.only, etcds, arguments.subject, place)
-        try:
+    try:
+        with data_directory(arguments.data_dir, _disk_gibibytes(arguments)) as place:
+            describe_machine, disk = observe_machine(), describe_disk(place)
+            bench = Bench(size, arguments.only, etcds, arguments.subject, place)
             if arguments.large:
                 bench.run_large(LARGE_QUICK if arguments.quick else LARGE)
             elif arguments.sizing:
                 bench.run_sizing(_sizing_cases(arguments))
             else:
                 bench.run()
-        except (BenchFailed, ServerFailed) as failed:
-            print(failed, file=sys.stderr)
-            return 1
+    except (BenchFailed, ServerFailed) as failed:
+        print(failed, file=sys.stderr)
+        return 1
     if not bench.figures and not bench.tables:
         print(f"no row name contains {arguments.only!r}", file=sys.stderr)
         return 2
@@ -599,6 +630,7 @@ def main() -> int:
     arguments.json.parent.mkdir(parents=True, exist_ok=True)
     result = {
         "machine": attrs.asdict(machine) | {"quiet": machine.quiet},
+        "disk": disk,
         "build": attrs.asdict(build),
         "size": attrs.asdict(size),
         "subject": arguments.subject.value,
@@ -607,9 +639,11 @@ def main() -> int:
         "figures": [figure.as_json() for figure in bench.figures],
     }
     arguments.json.write_text(json.dumps(result, indent=1) + "\n", encoding="utf-8")
-    print(f"machine  {machine}\nkvd      {build}")
+    print(f"machine  {machine}\ndisk     {disk}\nkvd      {build}")
     if bench.figures:
         print(f"\n{table(bench.figures)}")
+    if flushes := flush_table(bench.figures):
+        print(f"\n{flushes}")
     for rows in bench.tables:
         print("", *align_columns(rows), sep="\n")
     for name, seconds in bench.longest_iterations.items():

@@ -35,12 +35,14 @@ class Measurement:
     :ivar median_ms: the median latency, or 0 if it was not measured.
     :ivar slowest_ms: the p99 latency.
     :ivar busy: the share of a core that the load generator used.
+    :ivar flushes: the disk's flushes per write, or 0 if they were not counted.
     """
 
     value: float
     median_ms: float = 0.0
     slowest_ms: float = 0.0
     busy: float = 0.0
+    flushes: float = 0.0
 
 
 def read_wrk(output: str, busy: float = 0.0) -> Measurement:
@@ -169,6 +171,19 @@ def table(figures: Sequence[BenchResult]) -> str:
         if figure.limited
     )
     return "\n".join([*lines, *dict.fromkeys(limited)])
+
+
+def flush_table(figures: Sequence[BenchResult]) -> str:
+    """Format the median flushes per write, or return "" if no row has counted any."""
+    rows = [["flushes per write", "kvd", "etcd", "release"]]
+    for figure in figures:
+        medians = [
+            statistics.median(load.flushes for load in loads)
+            for loads in (figure.kvd, figure.etcd)
+        ]
+        if any(medians):
+            rows.append([figure.name, *(f"{it:.2f}" for it in medians), figure.release])
+    return "\n".join(align_columns(rows)) if rows[1:] else ""
 
 
 def _cells(figure: BenchResult) -> tuple[str, ...]:

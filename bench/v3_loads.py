@@ -93,8 +93,10 @@ CALLS: dict[str, tuple[str, pb.Message]] = {
         ),
     ),
     "LeaseKeepAlive": ("Lease/LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=LEASE)),
+    "Put of 4 KiB": ("KV/Put", pb.PutRequest(key=key_of(KEYS), value=b"v" * 4096)),
     "Put of 16 KiB": ("KV/Put", pb.PutRequest(key=key_of(KEYS), value=b"v" * 16384)),
 }
+WRITES = frozenset({"Put", "Txn", "STM commit", "Put of 4 KiB", "Put of 16 KiB"})
 
 
 def h2load(

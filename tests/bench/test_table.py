@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from bench.table import BenchFailed, BenchResult, Measurement, read_wrk, table
+from bench.table import (
+    BenchFailed,
+    BenchResult,
+    Measurement,
+    flush_table,
+    read_wrk,
+    table,
+)
 
 WRK = """\
 Running 1s test @ http://127.0.0.1:40000
@@ -140,3 +147,13 @@ def test_results_table_shows_ratios_and_their_variation_but_no_absolute_values()
         ]
     )
     assert text == TABLE
+
+
+def test_flush_table_has_only_the_rows_that_counted_flushes():
+    def row(name, kvd, etcd):
+        loads = [(Measurement(1, flushes=it),) for it in (etcd, kvd)]
+        return BenchResult(name, "calls/s", *loads, release="3.7.1")
+
+    _, _, line = flush_table([row("put", 1.01, 2), row("range", 0, 0)]).splitlines()
+    assert line.split() == ["put", "1.01", "2.00", "3.7.1"]
+    assert flush_table([row("range", 0, 0)]) == ""
