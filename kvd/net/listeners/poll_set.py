@@ -24,6 +24,10 @@ Time limit for reading from a port's connections in one reactor iteration.
 Without it, 64 simultaneous TLS handshakes would block the reactor ten times as long.
 """
 
+# A connection with more data is read again at once, unless it has used up this time.
+# One longer read would not be fair: 64 KiB of tiny TLS records take 14 ms.
+_REREAD_SECONDS: Final = 0.001
+_REREADS_MAX: Final = 3
 _BATCHED_RESPONSES_MAX: Final = 16
 _READABLE: Final = 1  # the value of select.EPOLLIN
 
@@ -31,7 +35,7 @@ _READABLE: Final = 1  # the value of select.EPOLLIN
 class PolledConnection(Protocol):
     """A transport that a poll set drives. ``PolledServer`` implements it."""
 
-    def read_now(self) -> None: ...
+    def read_now(self) -> bool: ...
     def write_now(self) -> None: ...
     def flush_batched_response(self) -> None: ...
     def abortConnection(self) -> None: ...
@@ -180,7 +184,8 @@ class PollSet:
             self._readable = self._poller.poll(0, _EVENTS_MAX)
             self._readable.reverse()
         readable = self._readable
-        until = self._reactor.seconds() + self._read_seconds
+        now: float = self._reactor.seconds()
+        until = now + self._read_seconds
         self._is_reading = True
         while readable:
             descriptor, _ = readable.pop()
@@ -189,15 +194,27 @@ class PollSet:
                 # The connection was closed while an earlier event was being handled.
                 continue
             try:
-                connection.read_now()
+                if connection.read_now():
+                    self._read_again(descriptor, now + _REREAD_SECONDS)
             except BaseException:  # noqa: BLE001 -- isolate a protocol's bug
                 self._abort_after_error(
                     connection, "internal error while reading from a connection"
                 )
-            if readable and self._reactor.seconds() >= until:
-                break
+            if readable:
+                now = self._reactor.seconds()
+                if now >= until:
+                    break
         self._is_reading = False
         self._flush_batched_responses()
+
+    def _read_again(self, descriptor: int, until: float) -> None:
+        """Read more of a large request, unless its connection has paused or closed."""
+        for _ in range(_REREADS_MAX):
+            connection = self._read.get(descriptor)
+            if connection is None or self._reactor.seconds() >= until:
+                return
+            if not connection.read_now():
+                return
 
     def connectionLost(self, reason: Failure) -> None:
         """Close all connections, because the reactor is stopping."""

@@ -54,6 +54,22 @@ def test_poller_is_closed_after_the_port_and_its_last_connection(harness) -> Non
     assert harness.poller.closed
 
 
+@pytest.mark.parametrize(("kind", "reads"), [("cheap", 4), ("slow", 1), ("paused", 1)])
+def test_large_request_is_read_several_times_in_one_iteration(harness, kind, reads):
+    class Consumer(Recorder):
+        def dataReceived(self, data):
+            super().dataReceived(data)
+            if kind == "slow":
+                harness.reactor.rightNow += 0.002
+            elif kind == "paused":
+                self.transport.pauseProducing()
+
+    socket, protocol, connection = harness.accept(Consumer())
+    socket.unread.append(bytes(1 << 20))
+    harness.reactor.readable()
+    assert len(protocol.data) == reads * connection.bufferSize
+
+
 def test_all_readable_connections_are_read_in_one_iteration(harness) -> None:
     others = [harness.accept() for _ in range(3)]
     for number, (socket, _, _) in enumerate(others):
