@@ -206,6 +206,9 @@ class PollSet:
                     break
         self._is_reading = False
         self._flush_batched_responses()
+        # A response that a later callback completes may be sent directly again, even if
+        # acknowledging a PING has used its connection's direct write.
+        self.iteration += 1
 
     def _read_again(self, descriptor: int, until: float) -> None:
         """Read more of a large request, unless its connection has paused or closed."""

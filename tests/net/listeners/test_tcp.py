@@ -558,3 +558,12 @@ def test_protocol_raising_base_exception_aborts_only_its_own_connection(
     assert (broken.lost, fine.lost, other.taken) == (True, False, b"y")
     assert [failure.type for failure in logged_failures] == [Panic]
     logged_failures.clear()
+
+
+def test_response_is_sent_directly_after_an_acknowledgment_during_the_read(harness):
+    harness.protocol.dataReceived = harness.connection.write
+    harness.socket.unread.append(b"ping ")
+    harness.poll_set.doRead()
+    assert harness.socket.taken == b"ping "
+    harness.connection.write(b"response")
+    assert harness.socket.taken == b"ping response"
