@@ -190,7 +190,7 @@ class Socket:
         if self._producer is not None and not (self.is_closed or self._is_paused):
             self._producer.resumeProducing()
 
-    def read_now(self) -> None:
+    def read_now(self) -> bool:
         data = bytes(self.incoming[: self.bufferSize])
         del self.incoming[: self.bufferSize]
         self.received_bytes += len(data)
@@ -198,6 +198,7 @@ class Socket:
             self.protocol.dataReceived(data)
         elif self.is_hung_up:
             self.abortConnection()
+        return len(data) == self.bufferSize
 
     def write(self, data: bytes) -> None:
         if self.is_closed:
