@@ -22,6 +22,7 @@ from kvd.bootstrap.discover import (
     describe_discovery_failure,
 )
 from kvd.bootstrap.discovery.failures import ClusterIsFull, DiscoveryFailed
+from kvd.bootstrap.etcd_peers import check_earlier_etcd_peer, reject_etcd_peer
 from kvd.bootstrap.force import (
     describe_unrestored_backup,
     force_new_cluster,
@@ -333,6 +334,7 @@ class Bootstrap:
         self, opened: OpenedStorage
     ) -> tuple[Identity, InitialLog]:
         self._check_options()
+        check_earlier_etcd_peer(self._config, opened)
         self._peer_ports.reject()
         own = PeerUrlCheck(
             config=self._config,
@@ -390,7 +392,13 @@ class Bootstrap:
         await self._run_cancellable(
             listen_for_peers(self._reactor, seconds, lambda: transport.expected_by)
         )
-        transport.reject_etcd_peers()
+        await self._check_etcd_peers(transport, persistence)
+
+    async def _check_etcd_peers(
+        self, transport: BootstrapTransport, persistence: Storage
+    ) -> None:
+        if transport.is_dialed_by_etcd:
+            await reject_etcd_peer(self._config, persistence)
 
     def _start_transport_alone(
         self, identity: Identity, persistence: Storage
@@ -459,6 +467,7 @@ class Bootstrap:
             await persistence.save_initial_members(bootstrap_list)
             transport.announce_initial_members(bootstrap_list)
 
+        check_etcd_peers = partial(self._check_etcd_peers, transport, persistence)
         agreement = BootstrapAgreement(
             bootstrap_list=own_list,
             directory_id=directory.directory_id,
@@ -467,7 +476,7 @@ class Bootstrap:
             persist=save_and_announce,
             on_waiting=self._on_waiting,
             clock=self._reactor,
-            check=(lambda: None) if is_restored else transport.reject_etcd_peers,
+            check=None if is_restored else check_etcd_peers,
             advice=RESTORED_MEMBER_ADVICE if is_restored else MISSING_MEMBER_ADVICE,
         )
         if is_restored:

@@ -7,6 +7,7 @@ from tests.bootstrap.growing_cluster import listed
 from tests.bootstrap.restored_cluster import RestoredCluster
 
 STREAM = b"GET /raft/stream/message/8e9e05c52164694d HTTP/1.1\r\nHost: m1\r\n\r\n"
+MARKER = "/data/member/dialed-by-etcd"
 
 
 @pytest.fixture
@@ -15,19 +16,47 @@ def cluster():
         yield cluster
 
 
-@pytest.mark.parametrize("mode", ["static", "alone", "autopilot"])
-def test_empty_member_stops_when_etcd_dials_it(cluster, mode):
-    first = cluster.first
-    if mode == "alone":
-        first.options = {"initial_cluster": listed(first)}
-    elif mode == "autopilot":
-        first.disk.create("/secret").append(b"0123456789abcdef" * 4)
-        first.options = {"autopilot": True, "autopilot_secret_file": "/secret"}
-    cluster.run(first, seconds=1)
-    cluster.send_to_peer_port(first, STREAM)
+def configure(cluster, mode):
+    for host in cluster.hosts:
+        if mode == "alone":
+            host.options = {"initial_cluster": listed(host)}
+        elif mode == "autopilot":
+            host.disk.create("/secret").append(b"0123456789abcdef" * 4)
+            host.options = {"autopilot": True, "autopilot_secret_file": "/secret"}
+
+
+def stop_by_dialing(cluster, host):
+    cluster.run(host, seconds=1)
+    cluster.send_to_peer_port(host, STREAM)
     with pytest.raises(ExpectedByPeer, match="a running etcd cluster expects"):
         cluster.run()
-    assert not first.disk.exists("/data/member/identity")
+    assert not host.disk.exists("/data/member/identity")
+
+
+@pytest.mark.parametrize("mode", ["static", "alone", "autopilot"])
+def test_member_that_etcd_dialed_bootstraps_only_without_its_marker(cluster, mode):
+    configure(cluster, mode)
+    stop_by_dialing(cluster, cluster.first)
+    with pytest.raises(ExpectedByPeer, match=f"earlier start.*delete {MARKER}"):
+        cluster.run(*cluster.hosts)
+    cluster.first.disk.remove(MARKER)
+    assert cluster.run(cluster.first) == cluster.hosts
+
+
+@pytest.mark.parametrize("mode", ["static", "autopilot"])
+def test_member_that_etcd_dialed_can_join_and_restart(cluster, mode):
+    first, second, _ = cluster.hosts
+    cluster.restore(first, is_alone=True)
+    configure(cluster, mode)
+    stop_by_dialing(cluster, second)
+    cluster.run(first, seconds=5)
+    if mode == "static":
+        cluster.result_of(cluster.at(first).members.add([second.peer_url]))
+        both = listed(first, second)
+        cluster.start(second, initial_cluster=both, initial_cluster_state="existing")
+    assert cluster.run(second) == [first, second]
+    second.kill()
+    assert cluster.run(second, seconds=5) == [first, second]
 
 
 def test_other_http_requests_do_not_stop_an_empty_member(cluster):

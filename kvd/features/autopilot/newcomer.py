@@ -108,8 +108,7 @@ class NewMemberStartup:
         config = self._config
         if config.restore_from and not self._may_cluster_exist(survey):
             return await self._restore(survey)
-        only_joins = config.read_replica or config.initial_cluster_state == "existing"
-        if self.report.has_data or only_joins:
+        if self.report.has_data or self._only_joins:
             result = await self._request_to_join(survey)
             if isinstance(result, str) and not (
                 survey.problems or self._may_cluster_exist(survey)
@@ -119,6 +118,16 @@ class NewMemberStartup:
                 )
             return result
         return await self._propose_bootstrap_list(survey)
+
+    @property
+    def _only_joins(self) -> bool:
+        config = self._config
+        return config.read_replica or config.initial_cluster_state == "existing"
+
+    def may_bootstrap(self, survey: SurveyResult) -> bool:
+        """Return whether there is neither a cluster to join nor a backup to restore."""
+        has_data = any(report.has_data for report in (self.report, *survey.reports))
+        return not (has_data or self._only_joins or self._config.restore_from)
 
     async def _store_bootstrap_list(self, initial_members: InitialMembers) -> None:
         if initial_members != self.report.initial_members:

@@ -25,15 +25,6 @@ NOT_FOR_CLIENTS: Final = (
 )
 
 
-DIALED_BY_ETCD: Final = (
-    "a running etcd cluster expects a member at this address, but this member has no "
-    "data and would create an empty cluster. kvd cannot replace etcd's members one at "
-    "a time. Start etcd here again, and migrate the whole cluster with a snapshot or "
-    "kvctl move (docs/operations/migrating.rst, Choosing a method)"
-)
-"""Why an empty member stops after a request that :func:`is_etcd_raft` recognizes."""
-
-
 def is_etcd_raft(request: bytes) -> bool:
     """Return whether a connection starts as those between etcd's members do."""
     return request.startswith((b"GET /raft/stream/", b"GET /raft/probing"))

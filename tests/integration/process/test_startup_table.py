@@ -209,6 +209,13 @@ def joining(site):
     )
 
 
+@row("No data, and etcd has dialed an earlier start")
+def after_etcd(site):
+    beside_etcd(site)
+    start_expecting_exit(site.member)
+    site.peer.kill()
+
+
 @row("No data, and etcd dials it")
 def beside_etcd(site):
     site.list_peer()
