@@ -27,7 +27,7 @@ from kvd.replica.apply import revision_bump
 from kvd.replica.apply.request import NO_REQUEST, EntryRequest, encode_request
 from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.transport.connector import Connect
-from kvd.replica.transport.member_query import query_members
+from kvd.replica.transport.member_query import query_members, serves_etcd_members
 from kvd.store.membership.directory_ids import InitialMembers
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
@@ -49,11 +49,13 @@ _ALREADY_STARTED: Final = (
     "again (docs/operations/cluster-setup.rst, Replacing a lost disk)"
 )
 _SECOND_CLUSTER: Final = (
-    "it was restored without the other members of initial-cluster, but {names} also "
-    "started without it, which would split the cluster. Restore on every member with "
-    "--initial-cluster, or keep one member and add the others with empty data "
+    "it was restored as the only member, but initial-cluster lists members of another "
+    "cluster ({names}), which would split the cluster. If they run the old cluster, "
+    "with kvd or etcd, stop them. If they were restored too, restore on every member "
+    "with --initial-cluster, or keep one member and add the others with empty data "
     "directories. If that cluster is unrelated, remove its members from "
-    "initial-cluster (docs/operations/disaster-recovery.rst, Restoring on every member)"
+    "initial-cluster. To skip this check, use force-new-cluster on one member only "
+    "(docs/operations/disaster-recovery.rst, Restoring on every member)"
 )
 _RETRY_SECONDS: Final = 1.0
 _log: Final = Logger(__name__)
@@ -131,7 +133,7 @@ class RestoredPeerCheck:
 
     async def wait_until_alone(self, own: MemberRecord) -> None:
         """
-        Wait while another member of ``initial-cluster`` has been restored alone too.
+        Wait while another member of ``initial-cluster`` has the data of a cluster.
 
         The caller must already report ``own`` to such queries. Of two members that can
         reach each other, at least one then finds the other.
@@ -139,7 +141,8 @@ class RestoredPeerCheck:
         peers = configured_peers(self._config)
         while True:
             results = await gather(
-                self._runs_other_cluster(urls, own) for urls in peers.values()
+                self._runs_other_cluster(name, urls, own)
+                for name, urls in peers.items()
             )
             names = [name for name, runs in zip(peers, results, strict=True) if runs]
             if not names:
@@ -147,23 +150,24 @@ class RestoredPeerCheck:
             await self._wait(_SECOND_CLUSTER.format(names=" and ".join(names)))
 
     async def _runs_other_cluster(
-        self, urls: tuple[str, ...], own: MemberRecord
+        self, name: str, urls: tuple[str, ...], own: MemberRecord
     ) -> bool:
-        """Return whether a peer may run a cluster in which this member never ran."""
+        """Return whether a peer runs another cluster, or is about to."""
         try:
             info = await query_members(
                 self._connect, self._clock, urls, allow_empty=True
             )
         except PeerError:
-            return False
+            return await serves_etcd_members(self._connect, self._clock, urls)
         if not info.members:
-            return info.index > 0  # The peer has data, and is still loading it.
+            return info.index > 0  # The peer has data, and is still starting.
         if info.members == (own,):
             return False  # initial-cluster lists this member under another name.
+        # A read replica never votes, and restore-from lets it keep running.
         return not any(
-            record.name == own.name or {*own.peer_urls} & {*record.peer_urls}
+            record.name == name or {*urls} & {*record.peer_urls}
             for record in info.members
-            if record.has_run
+            if record.is_read_replica
         )
 
     async def _wait(self, why: str) -> None:

@@ -54,7 +54,6 @@ from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.bootstrap_transport import BootstrapTransport
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.settings import PeerIdentity
-from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.directory_ids import UNKNOWN, InitialMembers
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.members import MemberRecord, derive_member_id
@@ -219,7 +218,7 @@ class Bootstrap:
     async def _wait_until_restored_alone(
         self, identity: Identity, persistence: Storage
     ) -> None:
-        """Wait while a configured peer has been restored as a sole member too."""
+        """Wait while a configured peer has the data of another cluster."""
         config = self._config
         if not configured_peers(config):
             return
@@ -227,7 +226,7 @@ class Bootstrap:
             identity.member_id, config.name, config.initial_advertise_peer_urls, ()
         )
         transport = self._start_transport_alone(identity, persistence)
-        transport.cluster_info = ClusterInfo(identity.cluster_id, "", (own,))
+        transport.announce_restored_data((own,))
         await self._run_cancellable(self._restored_peer_check().wait_until_alone(own))
 
     def _restored_peer_check(self) -> RestoredPeerCheck:
@@ -480,6 +479,7 @@ class Bootstrap:
             advice=RESTORED_MEMBER_ADVICE if is_restored else MISSING_MEMBER_ADVICE,
         )
         if is_restored:
+            transport.announce_restored_data()
             check = self._restored_peer_check()
             return await self._run_cancellable(check.agree(agreement))
         return await self._run_cancellable(agreement.agree())

@@ -95,7 +95,7 @@ def test_member_that_is_restored_with_peers_needs_a_peer_port(cluster):
 def test_members_that_were_each_restored_alone_wait_for_each_other(cluster, log):
     cluster.restore(*cluster.hosts, is_alone=True)
     assert cluster.run(*cluster.hosts, seconds=5) == []
-    assert "m2 and m3 also started without it" in log()
+    assert "members of another cluster (m2 and m3)" in log()
 
 
 def test_member_restored_alone_waits_beside_one_that_already_serves(cluster):
@@ -107,11 +107,65 @@ def test_member_restored_alone_waits_beside_one_that_already_serves(cluster):
     cluster.assert_one_restored_cluster()
 
 
-@pytest.mark.parametrize("peers", ["empty", "old"])
-def test_member_restored_alone_ignores_peers_that_were_not_restored(cluster, peers):
-    cluster.run(*(cluster.hosts if peers == "old" else cluster.others), seconds=5)
+def test_member_restored_alone_ignores_empty_peers(cluster):
+    cluster.run(*cluster.others, seconds=5)
     cluster.restore(cluster.first, is_alone=True)
     assert cluster.first in cluster.run(cluster.first, seconds=5)
+
+
+@pytest.mark.parametrize("peers", ["old", "restored together"])
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_member_restored_alone_waits_for_peers_with_data(cluster, peers, is_forced):
+    first = cluster.first
+    if peers == "old":
+        cluster.run(*cluster.hosts, seconds=5)
+    else:
+        cluster.restore(*cluster.others)
+    cluster.restore(first, is_alone=True)
+    cluster.run(*cluster.others, seconds=1)
+    assert first not in cluster.run(first, seconds=5)
+    if is_forced:
+        cluster.force_first()
+    else:
+        for host in cluster.others:
+            host.kill()
+    assert first in cluster.run(seconds=5)
+
+
+def test_old_members_cannot_hold_back_a_restored_member_that_has_run(cluster):
+    cluster.run(*cluster.hosts, seconds=5)
+    for host in cluster.others:
+        host.kill()
+    cluster.restore(cluster.first, is_alone=True)
+    assert cluster.run(cluster.first, seconds=5) == [cluster.first]
+    cluster.first.kill()
+    cluster.run(*cluster.others, seconds=5)
+    assert cluster.first in cluster.run(cluster.first, seconds=5)
+
+
+def test_member_restored_alone_ignores_an_old_read_replica(cluster):
+    cluster.restore(cluster.first, is_alone=True)
+    cluster.run(cluster.first, seconds=5)
+    cluster.add_learner(cluster.others[0], read_replica=True)
+    cluster.restore(cluster.first, is_alone=True)
+    assert cluster.first in cluster.run(cluster.first, seconds=5)
+
+
+def test_no_member_joins_from_restored_members_that_are_waiting(cluster):
+    cluster.restore(*cluster.others)
+    cluster.run(*cluster.others, seconds=1)
+    with pytest.raises(ConfigError, match="empty member list"):
+        cluster.join(cluster.first, cluster.hosts)
+
+
+def test_autopilot_reports_that_a_restored_peer_is_waiting(cluster, log):
+    cluster.restore(cluster.first)
+    for host in cluster.hosts:
+        host.disk.create("/secret").append(b"0123456789abcdef" * 4)
+        host.options = {"autopilot": True, "autopilot_secret_file": "/secret"}
+    assert cluster.run(*cluster.hosts, seconds=3) == []
+    assert "the peer was restored from a backup" in log()
+    assert "does not run autopilot" not in log()
 
 
 def test_directory_of_an_earlier_restore_cannot_stop_the_new_members(cluster):

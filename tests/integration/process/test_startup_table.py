@@ -174,6 +174,14 @@ def both_restored_alone(site):
     start_all([site.peer])
 
 
+@row("A restore for one member, and a peer of the old cluster")
+def restored_alone_beside_etcd(site):
+    restored_alone(site)
+    site.peer.implementation = Implementation.ETCD
+    site.peer.options["initial-cluster"] = site.options["initial-cluster"].split(",")[1]
+    start_all([site.peer])
+
+
 @row("A restore for one member")
 def restored_alone(site):
     site.list_peer()
