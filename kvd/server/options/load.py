@@ -93,6 +93,7 @@ def load(
     is_new: Callable[[str], bool],
     is_proxy: Callable[[str], bool] = lambda _: False,
     is_usable: Callable[[str, str], bool] = lambda *_: False,
+    is_unused_restore: Callable[[str, str], bool] = lambda _data, _wal: False,
     default_host: Callable[[], str] = str,
     expand_path: Callable[[str], str] = str,
     memory_limit_bytes: int = 0,
@@ -110,6 +111,8 @@ def load(
     :param is_proxy: returns True if a data directory belongs to a proxy.
     :param is_usable: returns True if a member can start on the existing data in a data
         directory and a WAL directory.
+    :param is_unused_restore: returns True if those two directories hold a restore by
+        etcd's tools on which no member has run.
     :param default_host: returns this machine's address on the default route, or an
         empty string.
     :param memory_limit_bytes: the process's memory limit, or 0 if it has none.
@@ -147,7 +150,8 @@ def load(
     if not proxy and "data-dir" not in unreliable and is_new(config.data_dir):
         others = [_former_data_dir(given, environ, is_embedded=is_embedded)]
         if not is_embedded:
-            others += map(expand_path, collector.hidden_directories(config))
+            hidden = collector.hidden_directories(config, is_unused_restore)
+            others += map(expand_path, hidden)
         used = next((other for other in others if other and not is_new(other)), "")
         collector.check_first_start(config, used)
     if proxy and not unreliable & {"proxy", "data-dir"} and is_new(config.data_dir):
@@ -335,14 +339,21 @@ class _SettingsCollector:
             return attrs.evolve(config, data_dir=etcd_default)
         self.warnings.append(
             f"data-dir: using {config.data_dir}, and ignoring the restored data in "
-            f"{etcd_default}; set data-dir to choose one of them"
+            f"{etcd_default}. To use the restored data, stop this member and move "
+            f"{config.data_dir} aside. Otherwise, move {etcd_default} aside"
         )
         return config
 
-    def hidden_directories(self, config: Config) -> Iterator[str]:
+    def hidden_directories(
+        self, config: Config, is_unused_restore: Callable[[str, str], bool]
+    ) -> Iterator[str]:
         """Yield the data directories that the same settings can mean to etcd's user."""
         if self._has_default_data_dir:
             yield f"{config.name}.etcd"
+            # A restore without --name writes here. Used data is another member's.
+            unnamed = f"{_DEFAULTS.name}.etcd"
+            if is_unused_restore(unnamed, config.wal_dir):
+                yield unnamed
         elif self.given["data-dir"].where != f"{_VARIABLE} ETCD_DATA_DIR":
             return
         # Beside a file, etcd ignores variables, such as those of Debian's unit.

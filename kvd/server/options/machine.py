@@ -41,6 +41,7 @@ def load_on_this_machine(
         is_new=lambda path: _is_new_member(os.path.join(run_dir, path)),
         is_proxy=lambda path: _is_proxy(os.path.join(run_dir, path)),
         is_usable=partial(_is_usable, run_dir),
+        is_unused_restore=partial(_is_unused_restore, run_dir),
         default_host=_default_route_address,
         memory_limit_bytes=usable_memory_bytes(),
         expand_path=lambda path: _expand_home(path, run_dir),
@@ -117,6 +118,11 @@ def _is_usable(run_dir: str, data_dir: str, wal_dir: str) -> bool:
     except (OSError, StorageError):
         return False
     return True
+
+
+def _is_unused_restore(run_dir: str, data_dir: str, wal_dir: str) -> bool:
+    is_converted = os.path.exists(os.path.join(run_dir, data_dir, IDENTITY_FILE))
+    return not is_converted and _is_usable(run_dir, data_dir, wal_dir)
 
 
 def _is_proxy(data_dir: str) -> bool:

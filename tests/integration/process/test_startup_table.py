@@ -280,3 +280,16 @@ def test_member_starts_as_the_table_says(tmp_path, finding, outcome, message):
         else:
             assert member.stop() == 0
             assert "ready to serve" not in member.log()
+
+
+@pytest.mark.usefixtures("etcdctl_installed")
+def test_restore_without_flags_is_hidden_data_for_a_named_member(tmp_path):
+    with ExitStack() as stack:
+        site = Site(tmp_path, stack)
+        del site.options["data-dir"]
+        site.restore(ETCDCTL, omit=MEMBER_OPTIONS)
+        _, log = start_expecting_exit(site.member)
+        assert "set data-dir to default.etcd" in log
+        site.options["data-dir"] = "default.etcd"
+        site.run_once()
+        assert "converted the restored etcd snapshot" in site.member.log()

@@ -80,3 +80,11 @@ def test_member_and_its_backup_job_choose_the_same_default_directory(create):
         found = directories_on_this_machine("kvd.yml", flags=[], environ={})
         assert found == (directory, "")
     assert "ignoring the restored data in one.etcd" in loaded.warnings[0]
+    assert "stop this member and move one.kvd aside" in loaded.warnings[0]
+
+
+@pytest.mark.parametrize("content", [ETCD, KVD])
+def test_data_of_the_member_named_default_affects_no_other_member(create, content):
+    create(f"default.etcd/{content}")
+    loaded = load_on_this_machine(flags=[("name", "one")], environ={})
+    assert loaded.config.data_dir == "one.kvd"
