@@ -9,7 +9,7 @@ The exception is the v2 role ``guest``, which would open the moved keys to every
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 import attrs
@@ -73,7 +73,7 @@ async def restrict_guest(source: ClusterClients, target: ClusterClients) -> None
     Give the target a v2 role ``guest`` that allows no more than the source does.
 
     The role is created even if the source has none, because enabling authentication
-    creates a missing one with full access.
+    creates a missing one with full access. An existing role never gains access.
     """
     if not await source.send(source.v2.auth.enabled):
         return  # Anonymous clients may do everything on the source.
@@ -81,19 +81,35 @@ async def restrict_guest(source: ClusterClients, target: ClusterClients) -> None
     await create_if_absent(
         target.send(auth.create_role, _GUEST, allowed.read, allowed.write)
     )
-    if _v2_access(allowed).covers(_v2_access(await _read_guest(target))):
+    current = await _read_guest(target)
+    if _v2_access(allowed).covers(_v2_access(current)):
         return
+    read = _intersect_patterns(allowed.read, current.read)
+    write = _intersect_patterns(allowed.write, current.write)
 
     async def replace_permissions() -> None:
         # Read the role in each attempt, because a repeated grant is an error.
         found = await auth.role(_GUEST)
         if found.read or found.write:
             await auth.revoke_permissions(_GUEST, found.read, found.write)
-        if allowed.read or allowed.write:
-            await auth.grant_permissions(_GUEST, allowed.read, allowed.write)
+        if read or write:
+            await auth.grant_permissions(_GUEST, read, write)
 
     await target.send(lambda: Deferred.fromCoroutine(replace_permissions()))
     target.report("limited the v2 role guest on the target to its access on the source")
+
+
+def _intersect_patterns(first: Sequence[str], second: Sequence[str]) -> list[str]:
+    """Return v2 patterns for the paths that both lists match."""
+    # Two patterns are either disjoint, or one contains the other.
+    return sorted({*_patterns_within(first, second), *_patterns_within(second, first)})
+
+
+def _patterns_within(patterns: Sequence[str], limits: Sequence[str]) -> Iterator[str]:
+    allowed = KeyRanges(tuple(map(_paths_matching, limits)))
+    for pattern in patterns:
+        if allowed.contains_all_ranges(KeyRanges((_paths_matching(pattern),))):
+            yield pattern
 
 
 async def _read_guest(cluster: ClusterClients) -> Role:

@@ -91,3 +91,14 @@ def test_move_gives_guests_no_more_access_than_the_source_did(
     if public:
         target.result_of(anonymous.set("/public/key", "1"))
     assert not any("delete it" in message for message in clusters.messages)
+
+
+def test_move_gives_guests_no_more_access_than_the_target_did(clusters):
+    source, target = clusters.source, clusters.target
+    source.result_of(source.v2.auth.create_user("root", "sesame"))
+    source.result_of(source.v2.auth.create_role("guest", ["/*"], ["/a/b", "/c*"]))
+    target.result_of(target.v2.auth.create_role("guest", ["/open/*"], ["/a/*", "/d"]))
+    enable_v2_auth(source)
+    clusters.finish(clusters.start(copy_v2_accounts(source.side, target.side)))
+    guest = target.result_of(target.v2.auth.role("guest"))
+    assert (guest.read, guest.write) == (("/open/*",), ("/a/b",))
