@@ -18,6 +18,7 @@ SECURE = "Three members, mutual TLS and RBAC"
 SINGLE = "One member, no TLS"
 V2 = "The v2 API"
 FAILOVER = "Failover"
+WRITES = "Writes on ext4 with a journal"
 GROWTH = "CPU milliseconds per operation"
 # The servers of the growth benchmark.
 NATIVE, PURE, ETCD = "Native", "Pure-Python", "etcd"
@@ -53,6 +54,7 @@ class Results:
     :ivar failovers: the cells of ``failover.summarize``, for kvd and for etcd, by case.
     :ivar sizes: the table of each store size, smallest first.
     :ivar growth: the table of the growth benchmark.
+    :ivar writes: the table of ``writes.json``, which includes the flushes per write.
     """
 
     etcd: str
@@ -63,6 +65,7 @@ class Results:
     failovers: dict[str, Rows]
     sizes: list[Rows]
     growth: Rows
+    writes: Rows
 
     @classmethod
     def read(cls, directory: Path = PUBLISHED) -> Self:
@@ -72,11 +75,14 @@ class Results:
         :raises ValueError: runs that share a table used different etcd releases.
         """
         native, pure, failovers, sizes, servers = {}, {}, {}, [], set()
-        v2_servers, failover_servers, growth = set(), set(), []
+        v2_servers, failover_servers, growth, writes = set(), set(), [], []
         for file in sorted(directory.glob("*.json")):
             run = json.loads(file.read_text(encoding="utf-8"))
             if "growth" in run:
                 growth = growth_table(run["growth"], run["etcd"])
+                continue
+            if file.name == "writes.json":
+                writes = _writes_table(run["figures"])
                 continue
             for figure in run["figures"]:
                 build = native if run["build"]["compiled"] else pure
@@ -101,7 +107,15 @@ class Results:
         sizes.sort(key=lambda rows: (float(rows[0][0].split()[0]), rows[0][0]))
         (etcd,), (etcd_v2,) = servers, v2_servers or servers
         return cls(
-            etcd, etcd_v2, *failover_servers, native, pure, failovers, sizes, growth
+            etcd,
+            etcd_v2,
+            *failover_servers,
+            native,
+            pure,
+            failovers,
+            sizes,
+            growth,
+            writes,
         )
 
     def tables(self) -> dict[str, Rows]:
@@ -110,6 +124,7 @@ class Results:
             SECURE: self._throughput(SECURE),
             SINGLE: self._throughput(SINGLE),
             V2: self._throughput(V2),
+            WRITES: self.writes,
             GROWTH: self.growth,
             FAILOVER: self._failover(),
             "Store size (kvd / etcd)": self._sizing(),
@@ -127,10 +142,7 @@ class Results:
         rows = [["Workload", "Native", f"etcd {etcd}", *ratios]]
         for key, figure in self.native.items():
             if key[0] == setup:
-                rates = (
-                    f"{median(result['value'] for result in figure[server]):,.0f}"
-                    for server in ("kvd", "etcd")
-                )
+                rates = _medians(figure, "value", ",.0f")
                 pure = _ratio(self.pure[key]["ratios"]) if key in self.pure else ""
                 rows.append([key[1], *rates, _ratio(figure["ratios"]), pure])
         has_pure = any(row[-1] for row in rows[1:])
@@ -172,6 +184,26 @@ def growth_table(rounds: GrowthRounds, etcd: str) -> Rows:
             row.append(_ratio([theirs / ours for theirs, ours in pairs]))
         rows.append(row)
     return rows
+
+
+def _writes_table(figures: list[dict[str, Any]]) -> Rows:
+    etcd = f"etcd {figures[0]['release']}"
+    rows = [["Workload", "Members", "Native", etcd, "Ratio", "Flushes (kvd / etcd)"]]
+    for figure in figures:
+        setup, workload = _workload(figure["name"])
+        members = "3, mTLS" if setup == SECURE else "1"
+        rates = _medians(figure, "value", ",.0f")
+        flushes = " / ".join(_medians(figure, "flushes", ".2f"))
+        rows.append([workload, members, *rates, _ratio(figure["ratios"]), flushes])
+    return rows
+
+
+def _medians(figure: dict[str, Any], field: str, form: str) -> list[str]:
+    """Format the median of a field over kvd's rounds, and over etcd's."""
+    return [
+        format(median(result[field] for result in figure[server]), form)
+        for server in ("kvd", "etcd")
+    ]
 
 
 def _milliseconds(value: float) -> str:
