@@ -131,6 +131,17 @@ def test_child_that_ignores_a_forwarded_signal_does_not_outlive_the_lock(lock):
     assert finish(holder)[:2] == (128 + signal.SIGTERM, "")
 
 
+def test_command_that_ends_before_the_next_renewal_does_not_hide_a_loss(
+    lock, kvctl, tmp_path
+):
+    script = f'echo "$ETCD_LOCK_KEY"; until [ -e {tmp_path}/end ]; do sleep 0.05; done'
+    holder = lock("--ttl", "3600", "/unnoticed", "sh", "-c", script)
+    kvctl("del", holder.stdout.readline().strip())
+    (tmp_path / "end").touch()
+    error = "Error: the lock /unnoticed was lost: the key expired or was deleted\n"
+    assert finish(holder) == (76, "", error)
+
+
 def test_lost_lock_stops_the_command_and_its_children(lock, kvctl):
     holder = lock("--ttl", GRACEFUL_TTL, "/d", "sh", "-c", STUBBORN)
     kvctl("lease", "revoke", holder.stdout.readline().strip().removeprefix("/d/"))

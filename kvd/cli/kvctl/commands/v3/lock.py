@@ -8,6 +8,7 @@ a daemon, such as gpg-agent, of a command that has exited by itself.
 
 from __future__ import annotations
 
+import logging
 import signal
 import time
 from collections.abc import Callable, Iterator
@@ -27,7 +28,7 @@ from kvd.cli.kvctl.connection.library import (
 )
 from kvd.cli.kvctl.connection.transport import error_text
 from kvd.cli.kvctl.errors import BAD_ARGUMENTS, CommandError
-from kvd.client import ClientError, Limits
+from kvd.client import ClientError, Limits, LockLost
 from kvd.client.sync import Client, Held
 
 NOT_ACQUIRED: Final = 75
@@ -54,21 +55,28 @@ def run(context: Context) -> int:
     ttl = context.int_flag("ttl")
     if not name or not name.isprintable():
         raise usage_error("NAME must be printable text, such as /locks/report")
-    with _handle_stop_signals(_exit_on_signal):
-        held = _acquire(context, name, ttl)
-        try:
+    library_log = logging.getLogger("kvd.client")
+    library_log.addFilter(_is_not_about_a_loss)
+    context.closing.callback(library_log.removeFilter, _is_not_about_a_loss)
+    try:
+        with (
+            _handle_stop_signals(_exit_on_signal),
+            _acquire(context, name, ttl) as held,
+        ):
             if command:
-                status = _run_command(context, held, ttl)
-            else:
-                context.print_lines(held.key)
-                context.streams.out.flush()
-                held.wait_lost()
-            if not held.is_held:
-                problem = f"the lock {name} was lost: {held.wait_lost()}"
-                raise CommandError(problem, LOST)
-            return status
-        finally:
-            held.release()
+                return _run_command(context, held, ttl)
+            context.print_lines(held.key)
+            context.streams.out.flush()
+            held.wait_lost()
+            return LOST
+    except LockLost as error:
+        _, _, reason = str(error).partition(" was lost: ")
+        raise CommandError(f"the lock {name} was lost: {reason}", LOST) from None
+
+
+def _is_not_about_a_loss(record: logging.LogRecord) -> bool:
+    """Omit the library's line about a loss, which the command's error repeats."""
+    return not record.getMessage().startswith("lost the key")
 
 
 def _acquire(context: Context, name: str, ttl: int) -> Held:
