@@ -84,11 +84,8 @@ def generate(
     hosts = [host for host in hosts if host]  # A script may pass an unset variable.
     _check_arguments(hosts, clients, days)
     files = _CertificateDirectory(directory)
-    if renew and not files.has_members:
-        raise ValueError(
-            f"found no member certificates to renew in {os.path.abspath(directory)}; "
-            "name the directory that has ca.key and server.pem"
-        )
+    if renew:
+        _check_has_members(files, directory)
     os.makedirs(directory, mode=0o700, exist_ok=True)
     with files.locked():
         _check_ca(files, now, renew=renew)
@@ -148,6 +145,15 @@ def _check_arguments(hosts: Sequence[str], clients: Sequence[str], days: float) 
                 f"{host!r} is not a host name or an IP address; give one --host for "
                 "each, without a scheme or a port"
             ) from None
+
+
+def _check_has_members(files: _CertificateDirectory, directory: str) -> None:
+    """:raises ValueError: a renewal would create a CA that nobody trusts."""
+    if not files.has_members:
+        raise ValueError(
+            f"found no member certificates to renew in {os.path.abspath(directory)}; "
+            "name the directory that has ca.key and server.pem"
+        )
 
 
 def _check_ca(files: _CertificateDirectory, now: datetime, *, renew: bool) -> None:
