@@ -1,5 +1,7 @@
 """``kvd restore`` and ``verify`` with every kind of source, and the first start."""
 
+import hashlib
+
 import attrs
 import pytest
 
@@ -20,7 +22,7 @@ def _files(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "key").write_text("ab" * 32 + "\n")
     (tmp_path / "other").write_text("cd" * 32)
-    (tmp_path / "etcd.db").write_bytes(DATA)
+    (tmp_path / "etcd.db").write_bytes(DATA + hashlib.sha256(DATA).digest())
 
 
 def kvd_restore(*words):
