@@ -1,11 +1,12 @@
 """
 Repeats each public operation and form, and prints what accumulates.
 
-Pools and caches fill up, and canceled timers are dropped in batches. Something
-therefore counts as a leak only if it grows with the repetitions in every round.
+Pools and caches fill up, so something counts as a leak only if it grows with the
+repetitions in every round.
 """
 
 import gc
+import heapq
 import itertools
 import logging
 import socket
@@ -226,6 +227,13 @@ def count_descriptors():
     return len(list(Path("/proc/self/fd").iterdir()))
 
 
+def drop_canceled_timers(reactor):
+    """Twisted does this only after 50 cancellations, which can look like a leak."""
+    timers = [it for it in reactor._pendingTimedCalls if not it.cancelled]
+    heapq.heapify(timers)
+    reactor._pendingTimedCalls = timers
+
+
 class Census:
     def __init__(self, flavor):
         self._flavor = flavor
@@ -234,6 +242,8 @@ class Census:
 
     async def _count(self):
         gc.collect()
+        reactor = self._flavor.reactor
+        reactor.callFromThread(drop_canceled_timers, reactor)
         # During this request, the client also closes what the collector has found.
         leases = await resolve(self._client.call("lease/leases", {}, reads=True))
         gc.collect()
@@ -243,7 +253,7 @@ class Census:
             len(it) for it in objects if type(it) in {dict, list, set, deque}
         )
         counts["finalizers"] = len(weakref.finalize._registry)
-        counts["timers"] = len(self._flavor.reactor.getDelayedCalls())
+        counts["timers"] = len(reactor.getDelayedCalls())
         counts["descriptors"] = count_descriptors()
         counts["leases"] = len(leases.get("leases", ()))
         return counts
@@ -270,10 +280,10 @@ async def check_planted_leaks(flavor, census):
     async def leak(path):
         weakref.finalize(client, id, Owner())
         revision = await resolve(client.put(path, ""))
-        kept.append(client.watch(path, after=revision - 1))
-        await flavor.first(kept[-1])
-        # Many leases, because idle ones of earlier operations expire meanwhile.
+        # Leak several, because idle leases and connections expire meanwhile.
         for _ in range(4):
+            kept.append(client.watch(path, after=revision - 1))
+            await flavor.first(kept[-1])
             kept.append(await resolve(client.lease(FOREVER)))
 
     planted = {"Owner", "entries", "finalizers", "timers", "descriptors", "leases"}
