@@ -470,7 +470,6 @@ class RaftConfig:
     :ivar snapshot_retry_ticks: timeout after which a snapshot transfer with no reported
         outcome counts as failed.
     :ivar strict_reconfig: reject a change that would leave too few reachable voters.
-    :ivar early_elections: suspect a silent leader before the election timeout.
     """
 
     member_id: int
@@ -487,4 +486,3 @@ class RaftConfig:
     unsaved_bytes_max: int = 32 << 20
     snapshot_retry_ticks: int = 600
     strict_reconfig: bool = True
-    early_elections: bool = False

@@ -24,16 +24,11 @@ from tests.support.servers import Implementation, cluster, kill_all, start_all, 
 SATURATION_SECONDS = 30
 SNAPSHOT_BYTES = 10**9
 VALUE = os.urandom(500_000)
-# Each one doubles the suspicion timeout of two members, and three doublings end a
-# member's part.
-EARLY_ELECTIONS_MAX = 4
 
 
-@pytest.fixture(params=[False, True], ids=["default", "early-elections"])
-def members(request, tmp_path):
+@pytest.fixture
+def members(tmp_path):
     options = {"quota-backend-bytes": 4 * SNAPSHOT_BYTES}
-    if request.param:
-        options["early-elections"] = True
     members = cluster(Implementation.KVD, tmp_path, 3, **options)
     try:
         start_all(members)
@@ -76,8 +71,7 @@ def expecting_stability(members):
     elections = metric(members[0], "kvd_raft_term") - term
     print(f"\n{elections:g} elections; {len(errors)} of {len(responses)} failed")
     assert (errors, timeouts) == ([], 0)
-    is_early = "early-elections" in members[0].options
-    assert elections <= (EARLY_ELECTIONS_MAX if is_early else 0)
+    assert elections == 0
 
 
 def test_leader_is_stable_under_saturation(members):

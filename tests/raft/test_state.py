@@ -37,8 +37,6 @@ def check_role(state):
 def check_timers(state):
     ticks = state.config.election_ticks
     assert ticks <= state.election.timeout_ticks < 2 * ticks
-    assert state.suspicion_ticks_min <= state.suspicion.timeout_ticks <= ticks
-    assert state.suspicion.early_term <= state.term + 1
     assert state.heartbeat.elapsed_ticks < state.config.heartbeat_ticks
 
 

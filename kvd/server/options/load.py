@@ -140,7 +140,8 @@ def load(
     collector.problems.extend(
         cross_option_problems(config, given, unreliable, proxy=proxy)
     )
-    collector.warnings.extend(_value_warnings(config))
+    collector.warnings.extend(scheme_warnings(config))
+    collector.warnings.extend(cipher_suite_warnings(config))
     if not proxy and "data-dir" not in unreliable and is_new(config.data_dir):
         others = [_former_data_dir(given, environ, is_embedded=is_embedded)]
         if not is_embedded:
@@ -190,17 +191,6 @@ def load_directories(
     config = _expand_paths(config, expand_path)
     config = collector.choose_default_directory(config, is_new, is_usable)
     return config.data_dir, config.wal_dir
-
-
-def _value_warnings(config: Config) -> Iterator[str]:
-    """Yield the warnings about values that are valid, but unwise or deprecated."""
-    yield from scheme_warnings(config)
-    yield from cipher_suite_warnings(config)
-    if config.early_elections:
-        yield (
-            "option early-elections is deprecated; use election-timeout: 300 and "
-            "heartbeat-interval: 50 instead"
-        )
 
 
 def _former_data_dir(

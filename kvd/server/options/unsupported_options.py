@@ -21,7 +21,7 @@ _ANY: Final = Text()
 @attrs.frozen
 class UnsupportedOption:
     """
-    An etcd option that kvd recognizes but does not support.
+    An option of etcd, or of an earlier release, that kvd accepts without effect.
 
     :ivar inert: values with which etcd behaves like kvd. They cause no warning.
     :ivar kind: the type of the value. Like etcd, kvd rejects a value that is invalid.
@@ -108,6 +108,10 @@ UNSUPPORTED: Final = (
         "it is deprecated, because clients now share CPU time by measurement",
         ("", "64"),
         kind=Integer(1, 10_000),
+    ),
+    _boolean_option(
+        "early-elections",
+        "it was removed; use election-timeout: 300 and heartbeat-interval: 50 instead",
     ),
     *(
         UnsupportedOption(name, f"it is now fixed at {value}", ("", str(value)))

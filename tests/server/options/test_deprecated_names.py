@@ -40,10 +40,23 @@ def test_etcd_environment_variable_does_not_set_a_deprecated_kvd_option(old):
     assert load_config(environ={f"ETCD_{variable(old)}": "4096"}).config == Config()
 
 
-def test_early_elections_still_works_and_warns_only_if_it_is_enabled():
-    result = load_config("early-elections: true")
-    assert result.config.early_elections
+@pytest.mark.parametrize(
+    "source",
+    [
+        {"file": "early-elections: true"},
+        {"environ": {"KVD_EARLY_ELECTIONS": "true"}},
+        {"flags": [("early-elections", "true")]},
+    ],
+    ids=["file", "variable", "flag"],
+)
+def test_early_elections_only_warns_and_names_its_replacement(source):
+    result = load_config(**source)
+    assert result.config == Config()
     (warning,) = result.warnings
-    assert "deprecated; use election-timeout: 300 and heartbeat-interval: 50" in warning
+    assert "has no effect" in warning
+    assert "use election-timeout: 300 and heartbeat-interval: 50" in warning
+    assert not result.has_unknown_options
+
+
+def test_disabled_early_elections_of_an_earlier_example_file_cause_no_warning():
     assert load_config("early-elections: false").warnings == ()
-    assert not load_config("election-timeout: 300\nheartbeat-interval: 50").warnings
