@@ -1,0 +1,278 @@
+"""Installs, upgrades and removes the packages on a minimal Debian."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from tests.long.fresh.debian import (
+    AS_KVD,
+    run,
+)
+from tests.long.fresh.runbook import follow_runbook
+from tests.support import releases
+from tests.support.pages import ROOT, Line, steps
+
+
+def test_install_guide_works_as_root(newcomer, root):
+    reader = newcomer("root")
+    for chapter in ("Installing the Debian package", "Adding certificates"):
+        reader.follow(steps("docs/operations/installation.rst", chapter))
+    # Run the systemd unit's command on a single machine.
+    configuration = root / "etc/kvd/kvd.yml"
+    text = configuration.read_text(encoding="utf-8")
+    text = text.replace(",kvd2=http://kvd2:2380,kvd3=http://kvd3:2380", "")
+    # The chroot shares the host's network, so do not listen on public addresses.
+    text = text.replace("//0.0.0.0:", "//127.0.0.1:")
+    configuration.write_text(text, encoding="utf-8")
+    run("chroot", root, "install", "-d", "-o", "kvd", "-m", "700", "/var/lib/kvd")
+    with open(root / "etc/hosts", "a", encoding="utf-8") as hosts:
+        hosts.write("127.0.0.1 kvd1\n")
+    reader.start(f"{AS_KVD} /opt/kvd/bin/kvd --config /etc/kvd/kvd.yml")
+    reader.wait_ready()
+    reader.type([Line("kvctl --api 2 set /installed yes", "yes\n")])
+    assert reader.stop() == [0]
+    reader.type([Line("apt-get purge -y kvd", "...\n")])
+    assert not (root / "opt/kvd").exists()
+    assert not configuration.exists()
+    for left in ("var/lib/kvd/data/member", "etc/kvd/certificates/server.key"):
+        assert (root / left).exists(), left
+
+
+def test_disaster_recovery_guide_works(newcomer, machines, root):
+    """Follows the recovery guide, with the package that the previous test built."""
+    one, two, three = (newcomer("root", machines.enter(item)) for item in (1, 2, 3))
+    (package,) = (root / "root/kvd/dist").glob("kvd_*.deb")
+    for number, item in enumerate((one, two, three), 1):
+        item.type(
+            [
+                Line(
+                    "rm -rf /var/lib/kvd; printf '10.10.0.%s kvd%s\\n' 1 1 2 2 3 "
+                    "3 > /etc/hosts"
+                ),
+                Line(f"apt-get install -y ./dist/{package.name}", "...\n"),
+                Line(f"cp conf/machines-tls/kvd{number}.yml /etc/kvd/kvd.yml"),
+                Line("echo 'audit-log: /var/log/kvd/audit.log' >> /etc/kvd/kvd.yml"),
+                Line("echo 'enable-v2: false' >> /etc/kvd/kvd.yml"),
+                Line("systemctl start --no-block kvd"),
+            ]
+        )
+    for item in (one, two, three):
+        item.type([Line("systemctl start kvd")])
+    follow_runbook(one, two, three)
+
+
+def test_timer_backs_up_a_moved_data_directory_and_the_guide_restores_it(
+    newcomer, machines
+):
+    """The old directory stays behind, and other paths leave /var/lib/kvd as well."""
+    guide = "docs/operations/disaster-recovery.rst"
+    locate, _ = steps(guide, "Before you start")
+    aside, _, use_nightly, restore = steps(guide, "Restoring a cluster")
+    config, timer = "/etc/kvd/kvd.yml", "/etc/systemd/system/kvd-backup.timer.d"
+    at_once = r"[Timer]\nOnActiveSec=1\nRandomizedDelaySec=0\nAccuracySec=1\n"
+    host = newcomer("root", machines.enter(1))
+    host.type(
+        [
+            Line("rm -rf /var/lib/kvd"),
+            Line("apt-get install -y ./dist/kvd_*.deb", "...\n"),
+            Line("systemctl start kvd"),
+            Line("kvctl put place old", "OK\n"),
+            Line("systemctl stop kvd"),
+            Line("install -d -o kvd -g kvd -m 700 /data/etcd-1 /mnt/archive"),
+            Line("cp -aT /var/lib/kvd/data /data/etcd-1"),
+            Line(f"sed -i 's,^data-dir:.*,data-dir: /data/etcd-1,' {config}"),
+            Line(f"sed -i 's|^listen-client.*|&,unix:///run/kvd/kvd.sock|' {config}"),
+            Line(f"echo 'backup-url: file:///mnt/archive' >> {config}"),
+            Line("systemctl start kvd"),
+            Line("kvctl --endpoints unix:///run/kvd/kvd.sock put place new", "OK\n"),
+            Line("kvctl backup verify file:///mnt/archive", "...\n"),
+            Line(f"mkdir {timer} && printf '{at_once}' > {timer}/now.conf"),
+            Line("systemctl daemon-reload && systemctl start kvd-backup.timer"),
+            Line(
+                "until compgen -G '/var/lib/kvd-backups/*Z' > /dev/null || "
+                "systemctl is-failed -q kvd-backup; do sleep 1; done"
+            ),
+        ]
+    )
+    host.follow([locate, aside, use_nightly, restore])
+    host.type([Line("kvctl get place --print-value-only", "new\n")])
+
+
+@pytest.fixture
+def earlier_package(newcomer):
+    """
+    Build the package of 27.2.2 with that release's scripts, but without native code.
+
+    This must happen before the machines boot, because they have no Internet.
+    """
+    commit = releases.RELEASES["27.2.2"].commit
+    newcomer("root").type(
+        [
+            Line(f"mkdir ~/earlier && git archive {commit} | tar -x -C ~/earlier"),
+            Line("cd ~/earlier && make .venv/server.stamp", "...\n"),
+            Line(".venv/bin/python -m pip wheel -q --no-deps -w wheel .", "...\n"),
+            Line("bash tools/debian.sh .venv/bin/python wheel/*.whl", "...\n"),
+        ]
+    )
+    return "~/earlier/dist/kvd_27.2.2~*.deb"
+
+
+def test_upgrade_keeps_a_changed_data_dir_and_its_drop_in(
+    earlier_package, newcomer, machines
+):
+    """dpkg must not ask about the edited file, because the member is down meanwhile."""
+    config, drop_ins = "/etc/kvd/kvd.yml", "/etc/systemd/system/kvd.service.d"
+    drop_in = r"[Service]\nReadWritePaths=/data/etcd-1\n"
+
+    def install(package):
+        return Line(f"apt-get install -y --allow-downgrades {package}", "...\n")
+
+    def serves(value):
+        return [
+            Line(f"cmp edited.yml {config}"),
+            Line("test $(systemctl is-active kvd) != inactive"),
+            Line("systemctl start kvd"),
+            Line("kvctl get place --print-value-only", f"{value}\n"),
+        ]
+
+    newcomer("root", machines.enter(1)).type(
+        [
+            Line("rm -rf /var/lib/kvd"),
+            install(earlier_package),
+            Line("systemctl start kvd"),
+            Line("kvctl put place old", "OK\n"),
+            Line("systemctl stop kvd"),
+            Line("install -d -o kvd -g kvd -m 700 /data/etcd-1"),
+            Line("cp -aT /var/lib/kvd/data /data/etcd-1"),
+            Line(f"sed -i 's,^data-dir:.*,data-dir: /data/etcd-1,' {config}"),
+            Line(f"cp {config} edited.yml"),
+            Line(f"mkdir {drop_ins} && printf '{drop_in}' > {drop_ins}/data.conf"),
+            Line("systemctl daemon-reload && systemctl start kvd"),
+            Line("kvctl put place moved", "OK\n"),
+            Line("systemctl start kvd-backup"),
+            install("./dist/kvd_*.deb"),
+            *serves("moved"),
+            Line("kvctl put place upgraded", "OK\n"),
+            Line("systemctl start kvd-backup"),
+            Line(
+                "kvctl backup verify $(ls -d /var/lib/kvd-backups/*Z | tail -n 1)",
+                "...\n.../data/etcd-1...\n...\n",
+            ),
+            install(earlier_package),
+            *serves("upgraded"),
+            Line("kvctl put place downgraded", "OK\n"),
+            install("./dist/kvd_*.deb"),
+            *serves("downgraded"),
+            # The guide's rollback, on a host that never had the earlier package.
+            Line("apt-get purge -y kvd", "...\n"),
+            install("./dist/kvd_*.deb"),
+            Line(f"cp edited.yml {config} && systemctl start kvd"),
+            install(f"-o Dpkg::Options::=--force-confold {earlier_package}"),
+            *serves("downgraded"),
+        ]
+    )
+
+
+def test_package_downgrade_restores_the_previous_version(newcomer, machines):
+    """Also checks that an upgrade restarts a running member."""
+    newer = (
+        "dpkg-deb -R dist/kvd_*.deb newer && sed -i 's/^Version: .*/&.1/' "
+        "newer/DEBIAN/control"
+        " && echo '# changed' >> "
+        "newer/opt/kvd/lib/python3*/site-packages/attr/__init__.py"
+        " && dpkg-deb -Znone -b newer newer.deb"
+    )
+    goes_on = [
+        Line("test $(systemctl is-active kvd) != inactive"),
+        Line("systemctl start kvd"),
+        Line("kvctl --api 2 get /runs", "yes\n"),
+    ]
+    newcomer("root", machines.enter(1)).type(
+        [
+            Line("rm -rf /var/lib/kvd"),
+            Line("apt-get install -y ./dist/kvd_*.deb", "...\n"),
+            Line("systemctl start kvd"),
+            Line("kvctl --api 2 set /runs yes", "yes\n"),
+            Line(newer, "...\n"),
+            Line("apt-get install -y ./newer.deb", "...\n"),
+            *goes_on,
+            Line("dpkg --verify kvd", "... /opt/kvd/.../attr/__init__.py\n"),
+            Line("apt-get install -y --allow-downgrades ./dist/kvd_*.deb", "...\n"),
+            *goes_on,
+            Line("dpkg --verify kvd"),
+        ]
+    )
+
+
+def test_member_runs_again_after_a_package_fails_to_unpack(newcomer, machines):
+    newcomer("root", machines.enter(1)).type(
+        [
+            Line("rm -rf /var/lib/kvd"),
+            Line("apt-get install -y ./dist/kvd_*.deb", "...\n"),
+            Line("head -c 1M dist/kvd_*.deb > truncated.deb"),
+            Line("! dpkg -i truncated.deb", "...\n"),
+            Line("test $(systemctl is-active kvd) = inactive"),
+            Line("systemctl start kvd"),
+            Line("! dpkg -i truncated.deb", "...\nUnpacking kvd ...\n...\n"),
+            Line("test $(systemctl is-active kvd) != inactive"),
+            Line("systemctl start kvd"),
+            Line("kvctl put runs yes", "OK\n"),
+        ]
+    )
+
+
+@pytest.fixture
+def logrotate(newcomer):
+    """Install logrotate before the machines boot, because they have no Internet."""
+    install = "apt-get install -y --no-install-recommends logrotate"
+    newcomer("root").type([Line(install, "...\n")])
+
+
+@pytest.mark.usefixtures("logrotate")
+def test_logrotate_works_before_and_after_the_package_is_removed(newcomer, machines):
+    rotate = Line("logrotate --force /etc/logrotate.d/kvd")
+    newcomer("root", machines.enter(1)).type(
+        [
+            Line("rm -rf /var/lib/kvd"),
+            Line("apt-get install -y ./dist/kvd_*.deb", "...\n"),
+            Line("echo 'log-outputs: /var/log/kvd/kvd.log' >> /etc/kvd/kvd.yml"),
+            Line("systemctl start kvd"),
+            Line("until test -s /var/log/kvd/kvd.log; do sleep 0.1; done"),
+            rotate,
+            Line("until test -e /var/log/kvd/kvd.log; do sleep 0.1; done"),
+            Line("apt-get remove -y kvd", "...\n"),
+            Line("test -s /var/log/kvd/kvd.log"),
+            rotate,
+        ]
+    )
+
+
+def test_release_artifacts_can_be_installed(newcomer, root):
+    """
+    Installs the native wheel, source archive and Debian package of ``make release``.
+    """
+    instance = [item.parent for item in (ROOT / "dist").glob("*/SHA256SUMS")]
+    if not instance:
+        pytest.skip("there is no release in dist: make release")
+    newest = max(instance, key=lambda folder: folder.stat().st_mtime)
+    shutil.copytree(newest, root / "release", dirs_exist_ok=True)
+    reader = newcomer("root")
+    reader.type([Line("cd /release && sha256sum --quiet -c SHA256SUMS")])
+    pip = (
+        "python3 -m venv --clear /opt/kvd && /opt/kvd/bin/pip install -q --find-links ."
+    )
+    package = "./kvd_*~debian$(. /etc/os-release; echo $VERSION_ID)_*.deb"
+    for install, compiled in (
+        (f"{pip} txkvd", True),
+        (f"{pip} ./txkvd-*-none-any.whl", False),
+        (f"{pip} --no-binary txkvd txkvd", False),
+        (f"rm -rf /opt/kvd; apt-get install -y {package}", True),
+    ):
+        reader.type([Line(install, "...\n")])
+        running = reader.start("/opt/kvd/bin/kvd --data-dir /tmp/release.kvd")
+        reader.wait_ready()
+        assert (", compiled;" in running.output()) == compiled, install
+        assert reader.stop() == [0]
+    reader.type([Line("apt-get purge -y kvd", "...\n")])
