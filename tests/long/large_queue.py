@@ -1,13 +1,17 @@
 """
 Fills and drains large queues on a member with default options (``make large-queue``).
 
-This takes about 30 CPU-minutes, so it is not part of ``make test-all``.
+``ITEMS`` (100,000) is the length of the longest queue. That length takes at least 30
+CPU-minutes, so this is not part of ``make test-all``.
 """
 
 from __future__ import annotations
 
+import os
 import time
 from concurrent.futures import ThreadPoolExecutor
+from statistics import median
+from typing import NamedTuple
 
 import pytest
 
@@ -17,6 +21,18 @@ from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.support.servers import Implementation, cluster, kill_all, start_all
 
 BATCHES = 10
+ITEMS = int(os.environ.get("ITEMS", "100000")) // BATCHES * BATCHES
+# The allowed ratio of the costs in a long and a short queue. If the cost were
+# proportional to the length, the ratio would be above 5.
+COST_RATIO_MAX = 2
+
+
+class Batch(NamedTuple):
+    """The sorted results of some operations, and the CPU time of each in ms."""
+
+    results: list[tuple[int, str]]
+    client_ms: float
+    member_ms: float
 
 
 @pytest.fixture
@@ -35,20 +51,29 @@ def run_in_batches(member, operation, count, threads):
     with ThreadPoolExecutor(threads) as pool:
         for start in range(0, count, size):
             client_before, member_before = time.process_time(), member.cpu_seconds()
-            batches.append(sorted(pool.map(operation, range(start, start + size))))
+            results = sorted(pool.map(operation, range(start, start + size)))
             client_ms = 1000 * (time.process_time() - client_before) / size
             member_ms = 1000 * (member.cpu_seconds() - member_before) / size
             print(
                 f"{operation.__name__} {start + size}: CPU per item: "
                 f"client {client_ms:.2f} ms, member {member_ms:.2f} ms"
             )
+            batches.append(Batch(results, client_ms, member_ms))
     return batches
+
+
+def assert_cost_is_level(batches):
+    """Compare the first batches with the last. Either can have the long queue."""
+    for cost in ("client_ms", "member_ms"):
+        costs = [getattr(batch, cost) for batch in batches]
+        low, high = sorted([median(costs[:3]), median(costs[-3:])])
+        assert high <= COST_RATIO_MAX * low, f"{cost} depends on the length: {costs}"
 
 
 # With several workers, the store changes during a worker's search for the oldest item.
 @pytest.mark.parametrize(
     ("count", "item_bytes", "workers"),
-    [(500, 1_000_000, 4), (3000, 20, 4), (100_000, 20, 1)],
+    [(500, 1_000_000, 4), (3000, 20, 4), (ITEMS, 20, 1)],
 )
 def test_large_queue_delivers_every_item_once(member, count, item_bytes, workers):
     def text(number):
@@ -68,7 +93,11 @@ def test_large_queue_delivers_every_item_once(member, count, item_bytes, workers
     with Client([member.url]) as client:
         queue = client.queue("/jobs", size_max=count)
         added = run_in_batches(member, put, count, 4)
+        taken = run_in_batches(member, take, count, workers)
         # Batches do not overlap in time, so they are delivered in order.
-        assert run_in_batches(member, take, count, workers) == added
+        assert [batch.results for batch in taken] == [batch.results for batch in added]
         assert client.range(prefix("/jobs/"), limit=1).count == 0
     print("peak MiB:", member.peak_resident_bytes() >> 20)
+    if count == ITEMS:  # The other queues' batches are too short to measure.
+        assert_cost_is_level(added)
+        assert_cost_is_level(taken)
