@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,12 +23,19 @@ def _read() -> dict[str, Release]:
 
 RELEASES = _read()
 """The releases by version, oldest first."""
+PREVIOUS = list(RELEASES)[-1]
+"""The version from which the stability policy promises a rolling upgrade."""
 
 
 def versions_since(first: str) -> list[str]:
     """Return the version ``first`` and all later ones."""
     versions = list(RELEASES)
     return versions[versions.index(first) :]
+
+
+def upgrade_sources(versions: list[str]) -> list[str]:
+    """Return ``versions``, or only the previous one with ``UPGRADE_FROM=previous``."""
+    return [PREVIOUS] if os.environ.get("UPGRADE_FROM") == "previous" else versions
 
 
 def add_release(release: Release) -> None:

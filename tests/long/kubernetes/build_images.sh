@@ -50,6 +50,7 @@ build_release() {
     IMAGE_NATIVE=no build "kvd-$1" "$out/$1"
 }
 mapfile -t releases < <(sed -n '/^2\.0\.0 /,$p' tests/support/releases.txt)
+[ "${UPGRADE_FROM:-}" != previous ] || releases=("${releases[-1]}")
 for release in "${releases[@]}"; do
     read -r version commit _ <<< "$release"
     build_release "$version" "$commit"

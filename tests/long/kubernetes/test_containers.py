@@ -28,7 +28,7 @@ from tests.long.kubernetes.release import (
 )
 from tests.long.s3.seaweedfs import BUCKET, KEY_ID, SECRET, run_seaweedfs
 from tests.support.polling import until
-from tests.support.releases import versions_since
+from tests.support.releases import upgrade_sources, versions_since
 
 VOTERS = ("kvd-0", "kvd-1", "kvd-2")
 
@@ -421,7 +421,7 @@ def test_cluster_is_never_open_or_silently_empty(release, deploy, tmp_path):
         release.settle(3)
 
 
-@pytest.mark.parametrize("version", versions_since("2.0.0"))
+@pytest.mark.parametrize("version", upgrade_sources(versions_since("2.0.0")))
 def test_release_of_an_earlier_chart_upgrades_under_load(release, version):
     release.password = PASSWORD
     chart = ROOT / f"build/kubernetes/{version}/deploy/helm/kvd"
