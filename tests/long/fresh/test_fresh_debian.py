@@ -3,7 +3,7 @@ Runs ``make test``, the README and the installation guide on a minimal Debian.
 
 ``make fresh`` runs this as root. It builds a root file system for each release with
 ``debootstrap``. It takes minutes, and needs the network and the default ports (2379,
-12379 and so on).
+12379 and so on). ``test_packages.py`` has the tests of the packages.
 """
 
 from __future__ import annotations
@@ -59,6 +59,19 @@ def test_make_run_and_make_test_need_only_the_prerequisites(
 
 def test_readme_commands_work_for_a_non_root_user_on_a_fresh_debian_system(newcomer):
     newcomer("reader").follow(steps("README.rst"))
+
+
+def test_install_guide_builds_a_package_from_a_clone(newcomer):
+    build, *_ = steps(
+        "docs/operations/installation.rst", "Installing the Debian package"
+    )
+    reader = newcomer("root")
+    reader.do(build)
+    running = reader.start("kvd --data-dir /tmp/built.kvd")
+    reader.wait_ready()
+    assert ", compiled;" in running.output()
+    assert reader.stop() == [0]
+    reader.type([Line("apt-get purge -y kvd", "...\n")])
 
 
 @on_debian_13

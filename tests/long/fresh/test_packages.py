@@ -1,11 +1,19 @@
-"""Installs, upgrades and removes the packages on a minimal Debian."""
+"""
+Installs, upgrades and removes the packages of ``make release`` on a minimal Debian.
+
+``make packages-debian12`` and ``make packages-debian13`` run this as root. The tests of
+one Debian release share its root file system, and run in order.
+"""
 
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 
 import pytest
 
+from kvd.store.membership.feature_level import NEWEST
 from tests.long.fresh.debian import (
     AS_KVD,
     run,
@@ -15,10 +23,28 @@ from tests.support import releases
 from tests.support.pages import ROOT, Line, steps
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _release_files(root):
+    """Copy this commit's release to /release, and its Debian package to the clone."""
+    command = [sys.executable, "setup.py", "--version"]
+    version = subprocess.check_output(command, cwd=ROOT, text=True).strip()
+    built = ROOT / "dist" / version
+    if not (built / "SHA256SUMS").exists():
+        pytest.skip(f"there is no release in dist/{version}: make release")
+    shutil.copytree(built, root / "release")
+    script = (
+        "cd /release && sha256sum --quiet -c SHA256SUMS && . /etc/os-release && "
+        "install -D -t /root/kvd/dist kvd_*~debian${VERSION_ID}_*.deb"
+    )
+    run("chroot", root, "sh", "-c", script)
+
+
 def test_install_guide_works_as_root(newcomer, root):
+    guide = "docs/operations/installation.rst"
+    _build_package, *configure = steps(guide, "Installing the Debian package")
     reader = newcomer("root")
-    for chapter in ("Installing the Debian package", "Adding certificates"):
-        reader.follow(steps("docs/operations/installation.rst", chapter))
+    reader.type([Line("apt-get install -y ./dist/kvd_*.deb", "...\n")])
+    reader.follow([*configure, *steps(guide, "Adding certificates")])
     # Run the systemd unit's command on a single machine.
     configuration = root / "etc/kvd/kvd.yml"
     text = configuration.read_text(encoding="utf-8")
@@ -41,7 +67,7 @@ def test_install_guide_works_as_root(newcomer, root):
 
 
 def test_disaster_recovery_guide_works(newcomer, machines, root):
-    """Follows the recovery guide, with the package that the previous test built."""
+    """Follows the recovery guide, with the certificates of the previous test."""
     one, two, three = (newcomer("root", machines.enter(item)) for item in (1, 2, 3))
     (package,) = (root / "root/kvd/dist").glob("kvd_*.deb")
     for number, item in enumerate((one, two, three), 1):
@@ -100,43 +126,60 @@ def test_timer_backs_up_a_moved_data_directory_and_the_guide_restores_it(
     host.type([Line("kvctl get place --print-value-only", "new\n")])
 
 
+# In 27.2.2, kvd.yml was still a conffile.
+@pytest.fixture(params=["27.2.2", releases.PREVIOUS])
+def earlier_release(request):
+    return releases.RELEASES[request.param]
+
+
 @pytest.fixture
-def earlier_package(newcomer):
+def earlier_package(earlier_release, newcomer):
     """
-    Build the package of 27.2.2 with that release's scripts, but without native code.
+    Build an earlier release's package with its own scripts, but without native code.
 
     This must happen before the machines boot, because they have no Internet.
     """
-    commit = releases.RELEASES["27.2.2"].commit
+    version, commit, _ = earlier_release
+    source = f"~/earlier-{version}"
     newcomer("root").type(
         [
-            Line(f"mkdir ~/earlier && git archive {commit} | tar -x -C ~/earlier"),
-            Line("cd ~/earlier && make .venv/server.stamp", "...\n"),
+            Line(f"mkdir {source} && git archive {commit} | tar -x -C {source}"),
+            Line(f"cd {source} && make .venv/server.stamp", "...\n"),
             Line(".venv/bin/python -m pip wheel -q --no-deps -w wheel .", "...\n"),
             Line("bash tools/debian.sh .venv/bin/python wheel/*.whl", "...\n"),
         ]
     )
-    return "~/earlier/dist/kvd_27.2.2~*.deb"
+    return f"{source}/dist/kvd_{version}~*.deb"
+
+
+def install(package):
+    return Line(f"apt-get install -y --allow-downgrades {package}", "...\n")
+
+
+def serves(value):
+    """Check that the member has restarted with the edited file and with its data."""
+    return [
+        Line("cmp edited.yml /etc/kvd/kvd.yml"),
+        Line("test $(systemctl is-active kvd) != inactive"),
+        Line("systemctl start kvd"),
+        Line("kvctl get place --print-value-only", f"{value}\n"),
+    ]
 
 
 def test_upgrade_keeps_a_changed_data_dir_and_its_drop_in(
-    earlier_package, newcomer, machines
+    earlier_release, earlier_package, newcomer, machines
 ):
     """dpkg must not ask about the edited file, because the member is down meanwhile."""
     config, drop_ins = "/etc/kvd/kvd.yml", "/etc/systemd/system/kvd.service.d"
     drop_in = r"[Service]\nReadWritePaths=/data/etcd-1\n"
-
-    def install(package):
-        return Line(f"apt-get install -y --allow-downgrades {package}", "...\n")
-
-    def serves(value):
-        return [
-            Line(f"cmp edited.yml {config}"),
-            Line("test $(systemctl is-active kvd) != inactive"),
-            Line("systemctl start kvd"),
-            Line("kvctl get place --print-value-only", f"{value}\n"),
+    after_rollback = serves("upgraded")
+    if earlier_release.feature_level < NEWEST:
+        rejection = "install a newer kvd|format version"
+        is_logged = f"journalctl -u kvd | grep -qE '{rejection}'"
+        after_rollback = [
+            Line(f'timeout 300 sh -c "until {is_logged}; do sleep 1; done"'),
+            Line("! systemctl is-active --quiet kvd"),
         ]
-
     newcomer("root", machines.enter(1)).type(
         [
             Line("rm -rf /var/lib/kvd"),
@@ -151,6 +194,8 @@ def test_upgrade_keeps_a_changed_data_dir_and_its_drop_in(
             Line(f"mkdir {drop_ins} && printf '{drop_in}' > {drop_ins}/data.conf"),
             Line("systemctl daemon-reload && systemctl start kvd"),
             Line("kvctl put place moved", "OK\n"),
+            Line("systemctl stop kvd && cp -a /data/etcd-1 /data/before"),
+            Line("systemctl start kvd"),
             Line("systemctl start kvd-backup"),
             install("./dist/kvd_*.deb"),
             *serves("moved"),
@@ -161,16 +206,17 @@ def test_upgrade_keeps_a_changed_data_dir_and_its_drop_in(
                 "...\n.../data/etcd-1...\n...\n",
             ),
             install(earlier_package),
-            *serves("upgraded"),
-            Line("kvctl put place downgraded", "OK\n"),
+            *after_rollback,
             install("./dist/kvd_*.deb"),
-            *serves("downgraded"),
+            *serves("upgraded"),
             # The guide's rollback, on a host that never had the earlier package.
             Line("apt-get purge -y kvd", "...\n"),
             install("./dist/kvd_*.deb"),
-            Line(f"cp edited.yml {config} && systemctl start kvd"),
+            Line(f"cp edited.yml {config}"),
+            Line("rm -r /data/etcd-1 && mv /data/before /data/etcd-1"),
             install(f"-o Dpkg::Options::=--force-confold {earlier_package}"),
-            *serves("downgraded"),
+            Line("systemctl start kvd"),
+            *serves("moved"),
         ]
     )
 
@@ -226,8 +272,8 @@ def test_member_runs_again_after_a_package_fails_to_unpack(newcomer, machines):
 @pytest.fixture
 def logrotate(newcomer):
     """Install logrotate before the machines boot, because they have no Internet."""
-    install = "apt-get install -y --no-install-recommends logrotate"
-    newcomer("root").type([Line(install, "...\n")])
+    command = "apt-get install -y --no-install-recommends logrotate"
+    newcomer("root").type([Line(command, "...\n")])
 
 
 @pytest.mark.usefixtures("logrotate")
@@ -249,30 +295,23 @@ def test_logrotate_works_before_and_after_the_package_is_removed(newcomer, machi
     )
 
 
-def test_release_artifacts_can_be_installed(newcomer, root):
-    """
-    Installs the native wheel, source archive and Debian package of ``make release``.
-    """
-    instance = [item.parent for item in (ROOT / "dist").glob("*/SHA256SUMS")]
-    if not instance:
-        pytest.skip("there is no release in dist: make release")
-    newest = max(instance, key=lambda folder: folder.stat().st_mtime)
-    shutil.copytree(newest, root / "release", dirs_exist_ok=True)
+def test_release_artifacts_can_be_installed(newcomer):
+    """Installs both wheels, the source archive and the Debian package."""
     reader = newcomer("root")
-    reader.type([Line("cd /release && sha256sum --quiet -c SHA256SUMS")])
+    reader.type([Line("cd /release")])
     pip = (
         "python3 -m venv --clear /opt/kvd && /opt/kvd/bin/pip install -q --find-links ."
     )
     package = "./kvd_*~debian$(. /etc/os-release; echo $VERSION_ID)_*.deb"
-    for install, compiled in (
+    for command, compiled in (
         (f"{pip} txkvd", True),
         (f"{pip} ./txkvd-*-none-any.whl", False),
         (f"{pip} --no-binary txkvd txkvd", False),
         (f"rm -rf /opt/kvd; apt-get install -y {package}", True),
     ):
-        reader.type([Line(install, "...\n")])
+        reader.type([Line(command, "...\n")])
         running = reader.start("/opt/kvd/bin/kvd --data-dir /tmp/release.kvd")
         reader.wait_ready()
-        assert (", compiled;" in running.output()) == compiled, install
+        assert (", compiled;" in running.output()) == compiled, command
         assert reader.stop() == [0]
     reader.type([Line("apt-get purge -y kvd", "...\n")])
