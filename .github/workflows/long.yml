@@ -24,12 +24,18 @@ jobs:
           - target: fuzz-planted
           - target: seeds SEEDS=5000 SEED=${{ github.run_number }}0000
           - target: delays NOT_DELAYED= SEED=${{ github.run_number }}
+          - target: delays BUILD=native SEED=${{ github.run_number }}
           - target: lock-contention
+          - target: not-delayed BUILD=native
+          - target: large-move
           - target: large-queue
           - target: stable-leader
-          - target: on-native ON_NATIVE=tests/integration
           - target: compiled crowd
           - target: compiled neighbors
+          - target: life
+            packages: iproute2
+          - target: pythons
+            conda: python
           - target: bad-network
             packages: nftables
           - target: file-systems
@@ -74,7 +80,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [release fresh, memory-limit, disk-budget, kubernetes ELECTION_TIMEOUT=5000]
+        include:
+          - target: release installation WHEELS=dist/*/*.whl packages-debian12 packages-debian13
+          - target: fresh
+          - target: memory-limit
+          - target: disk-budget
+          - target: kubernetes ELECTION_TIMEOUT=5000
     steps:
       - uses: actions/checkout@v5
         with:

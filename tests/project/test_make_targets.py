@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
-import shlex
+import re
 import subprocess
 
 import pytest
+import yaml
 
 from tests.support.pages import ROOT
+from tools.release_checks import CHECKS, EVERYTHING
 
 
 def make(*arguments, path=os.environ["PATH"]):
@@ -34,22 +36,34 @@ def test_mutants_need_an_unprivileged_user_and_a_module(tmp_path, user_id, messa
     assert message in done.stderr
 
 
-def test_long_release_checks_compile_kvd_if_the_native_build_is_missing(tmp_path):
-    plan = make("--dry-run", "release-checks").stdout
-    checks = shlex.split(plan.partition("--again=''")[2].splitlines()[0])
-    # These build or install kvd themselves.
-    others = {"test-all", "pythons", "newest-deps", "release", "installation", "fresh"}
-    assert len(checks) > len(others)
-    for target, *variables in map(str.split, checks):
-        if target in others:
-            continue
-        plan = make("--dry-run", target, *variables, f"NATIVE={tmp_path}").stdout
-        if target == "kubernetes":
-            assert "IMAGE_NATIVE=yes" in plan
-            continue
-        assert "KVD_COMPILE=1" in plan, target
-        command = plan.replace("\\\n", "").splitlines()[-1]
-        assert str(tmp_path) in command or "--build" in command, target
+@pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.target)
+def test_release_check_compiles_kvd_if_the_native_build_is_missing(check, tmp_path):
+    plan = make("--dry-run", *check.command.split(), f"NATIVE={tmp_path}")
+    assert plan.returncode == 0, plan.stderr
+    if check.inputs == EVERYTHING:
+        return  # It builds or installs kvd itself.
+    if check.target == "kubernetes":
+        assert "IMAGE_NATIVE=yes" in plan.stdout
+        return
+    assert "KVD_COMPILE=1" in plan.stdout
+    command = plan.stdout.replace("\\\n", "").splitlines()[-1]
+    assert str(tmp_path) in command or "--build" in command
+
+
+def test_weekly_workflow_runs_every_long_target():
+    makefile = (ROOT / "Makefile").read_text()
+    section = makefile.partition("##@ Long tests")[2].partition("##@")[0]
+    targets = set(re.findall(r"^([a-z0-9-]+):.*## ", section, re.MULTILINE))
+    workflow = yaml.safe_load((ROOT / ".github/workflows/long.yml").read_text())
+    scheduled = {
+        word
+        for job in workflow["jobs"].values()
+        for entry in job["strategy"]["matrix"]["include"]
+        for word in entry["target"].split()
+    }
+    # make mutants reports on a module that a person has chosen, and cannot fail.
+    assert targets - scheduled == {"mutants"}
+    assert {check.target for check in CHECKS} <= scheduled
 
 
 def test_misspelled_build_is_rejected():

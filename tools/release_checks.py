@@ -1,0 +1,361 @@
+"""
+Runs the checks of a release that have not yet passed on the current files.
+
+``make release-checks`` runs this module (see ``docs/design/release.rst``). Each check
+lists its *inputs*, the files that can affect it. When it passes, a file in ``RESULTS``
+records its command and a digest of its inputs, and the check counts as passed for as
+long as both match. The exit status is 0 only if that is true of every check.
+"""
+
+from __future__ import annotations
+
+import argparse
+import hashlib
+import json
+import os
+import subprocess
+import sys
+from collections.abc import MutableMapping, Sequence
+from fnmatch import fnmatch
+from pathlib import Path
+from typing import NamedTuple
+
+from tools.checks import Checks, Result, format_row
+
+RESULTS = Path("tests/long/results")
+LOGS = Path("build/release-checks")
+# The resources of which there is only one.
+PORTS = "the loopback ports"
+PACKAGES = "the release's files in dist"
+
+
+class Check(NamedTuple):
+    """
+    A check of a release.
+
+    :ivar command: a make target and its variables. ``{seed}`` stands for a number that
+        changes with the inputs, and ``{version}`` for the version of the packages.
+    :ivar inputs: patterns for ``fnmatch``, in which ``*`` also matches a slash. The
+        last one that matches a path decides, and a leading ``!`` excludes the path.
+    :ivar shortened_by: further variables, which ``--full`` omits.
+    :ivar resources: checks that share a resource run one at a time, in order.
+    """
+
+    command: str
+    inputs: tuple[str, ...]
+    shortened_by: str = ""
+    resources: tuple[str, ...] = (PORTS,)
+
+    @property
+    def target(self) -> str:
+        """The make target, which also names the check."""
+        return self.command.split(maxsplit=1)[0]
+
+    def reads(self, path: str) -> bool:
+        """Return whether a file is one of the inputs."""
+        for pattern in (f"!{RESULTS}/*", *reversed(self.inputs)):
+            if fnmatch(path, pattern.removeprefix("!")):
+                return not pattern.startswith("!")
+        return False
+
+
+EVERYTHING = ("*",)
+# A new file affects every check, unless it is in one of these places.
+COMMON = (
+    *EVERYTHING,
+    *("!*.rst", "!docs/*", "!deploy/*", "!.github/*", "!bench/*"),
+    *("!tools/*checks.py", "!tools/release.sh", "!tests/*/test_*.py"),
+    *("!tests/browser/*", "!tests/fuzzer/*", "!tests/installation/*"),
+    *("!tests/integration/*", "!tests/long/*", "!tests/project/*"),
+    "!tests/simulator/*",
+)
+INTEGRATION = (
+    *COMMON,
+    *("tests/integration/*", "tests/conformance/*", "tests/long/fresh/runbook.py"),
+    *("*.rst", "docs/*", "deploy/*", "bench/*"),
+)
+# The helpers of the integration tests, for a check that runs only some of those tests.
+INTEGRATION_HELPERS = (*COMMON, "tests/integration/*", "!tests/*/test_*.py", "bench/*")
+CGROUPS = (*COMMON, "tests/long/memory_cgroup.py", "tests/fuzzer/*")
+# This is the longest check, and the others cover the rest of the server. Chart.yaml is
+# left out because every release changes the versions in it.
+KUBERNETES = (
+    *("tests/long/kubernetes/*", "deploy/Dockerfile", "deploy/helm/*", "!*/Chart.yaml"),
+    *("kvd/bootstrap/*", "kvd/features/autopilot/*", "kvd/features/metrics_port.py"),
+    "kvd/frontend/admin/status.py",
+)
+
+# CI runs make test-all, so it is not repeated here.
+CHECKS = (
+    Check(
+        "kubernetes BUILD=native ELECTION_TIMEOUT=5000",
+        KUBERNETES,
+        "UPGRADE_FROM=previous",
+        resources=(),
+    ),
+    Check(
+        "upgrade BUILD=native",
+        (*COMMON, "tests/long/upgrade/*"),
+        "UPGRADE_FROM=previous",
+    ),
+    Check("s3 BUILD=native", (*COMMON, "tests/long/s3/*")),
+    Check("bad-network BUILD=native", (*COMMON, "tests/long/bad_network.py")),
+    Check("memory-limit BUILD=native", CGROUPS),
+    Check(
+        "disk-budget BUILD=native",
+        (*CGROUPS, "tests/long/disk_budget.py", "tests/long/s3/*"),
+        "QUOTAS=5",
+    ),
+    Check("file-systems BUILD=native", (*COMMON, "tests/long/file_systems.py")),
+    Check(
+        "large-queue BUILD=native",
+        (*COMMON, "tests/long/large_queue.py"),
+        "ITEMS=10000",
+    ),
+    Check(
+        "stable-leader BUILD=native",
+        (*COMMON, "tests/long/stable_leader.py", "bench/*"),
+    ),
+    Check("soak BUILD=native", (*COMMON, "bench/*"), "MINUTES=10"),
+    Check(
+        "lock-contention BUILD=native",
+        (*INTEGRATION_HELPERS, "tests/integration/contention/*"),
+    ),
+    Check(
+        "large-move BUILD=native",
+        (*INTEGRATION_HELPERS, "tests/integration/kvctl/test_move.py"),
+    ),
+    Check("life BUILD=native", (*COMMON, "tests/long/life/*", "docs/operations/*")),
+    # These two run every integration test on the native build.
+    Check(
+        "delays BUILD=native SEED={seed}",
+        (*INTEGRATION, "tests/long/delays/*"),
+    ),
+    Check("not-delayed BUILD=native", INTEGRATION),
+    Check(
+        "seeds BUILD=native SEED={seed} SEEDS=5000",
+        (*COMMON, "tests/simulator/*", "!tests/*/test_*.py"),
+        "SEEDS=1000",
+        resources=(),
+    ),
+    Check("fuzz BUILD=native", (*COMMON, "tests/fuzzer/*"), "MINUTES=15", resources=()),
+    Check("newest-deps", EVERYTHING),
+    Check("pythons", EVERYTHING, "ONLY=newest"),
+    # The source archive contains every file.
+    Check("release", EVERYTHING, resources=(PACKAGES,)),
+    Check(
+        "installation WHEELS=dist/{version}/*.whl",
+        EVERYTHING,
+        resources=(PACKAGES, PORTS),
+    ),
+    Check("packages-debian12", EVERYTHING, resources=(PACKAGES, PORTS)),
+    Check("packages-debian13", EVERYTHING, resources=(PACKAGES, PORTS)),
+)
+
+
+class Pass(NamedTuple):
+    """
+    The record of a check that has passed.
+
+    :ivar digest: the SHA-256 of the inputs' paths, modes and contents.
+    :ivar packages: the SHA-256 of ``SHA256SUMS`` if the check built or installed the
+        packages, and otherwise "".
+    """
+
+    command: str
+    commit: str
+    seconds: int
+    counts: str
+    digest: str
+    packages: str
+
+
+def output_of(*command: str) -> str:
+    """Run a command, and return its output."""
+    return subprocess.check_output(command, text=True).strip()
+
+
+def packages_digest(directory: Path) -> str:
+    """Return the SHA-256 of a release's ``SHA256SUMS``, or "" if a file differs."""
+    sums = directory / "SHA256SUMS"
+    if not sums.exists():
+        return ""
+    command = ["sha256sum", "--check", sums.name]
+    if subprocess.run(
+        command, cwd=directory, capture_output=True, check=False
+    ).returncode:
+        return ""
+    return hashlib.sha256(sums.read_bytes()).hexdigest()
+
+
+class ReleaseChecks(Checks):
+    """
+    Runs checks on the current commit, and records those that pass.
+
+    :param is_full: whether the checks run for their full durations.
+    :ivar by_command: the checks, by the arguments that ``make`` gets.
+    """
+
+    def __init__(self, checks: Sequence[Check], *, is_full: bool) -> None:
+        super().__init__(LOGS)
+        self._commit = output_of("git", "rev-parse", "--short", "HEAD")
+        self._version = output_of(sys.executable, "setup.py", "--version")
+        # Each entry has a file's mode, type and hash, and then a tab and its path.
+        self._files = output_of("git", "ls-tree", "-rz", "HEAD").split("\0")[:-1]
+        self._is_full = is_full
+        self.by_command = {self._command(check): check for check in checks}
+
+    def current_pass(self, command: str) -> Pass | None:
+        """Return a check's recorded pass, unless something has changed since."""
+        check = self.by_command[command]
+        try:
+            recorded = Pass(**json.loads(self._record(check).read_text()))
+        except (OSError, ValueError, TypeError):
+            return None
+        # A pass at the full duration also counts for the shortened check.
+        commands = {command, self._expand(check, check.command)}
+        if recorded.command not in commands or recorded.digest != self._digest(check):
+            return None
+        if PACKAGES in check.resources and not (
+            recorded.packages and recorded.packages == self._packages()
+        ):
+            return None
+        return recorded
+
+    def forget(self, command: str) -> None:
+        """Delete a check's recorded pass, so that the check runs again."""
+        self._record(self.by_command[command]).unlink(missing_ok=True)
+
+    def run(self, check: str) -> Result:
+        """Run a check, unless its pass has outlasted the checks before it."""
+        if recorded := self.current_pass(check):
+            return Result(True, recorded.seconds, recorded.counts)
+        self.forget(check)
+        result = super().run(check)
+        if result.has_passed:
+            self._record_pass(check, result)
+        return result
+
+    def must_follow(self, command: str, earlier: str) -> bool:
+        """Return whether two checks share a resource."""
+        resources = set(self.by_command[command].resources)
+        return not resources.isdisjoint(self.by_command[earlier].resources)
+
+    def _record_pass(self, command: str, result: Result) -> None:
+        check = self.by_command[command]
+        recorded = Pass(
+            command,
+            self._commit,
+            result.seconds,
+            result.counts,
+            self._digest(check),
+            self._packages() if PACKAGES in check.resources else "",
+        )
+        RESULTS.mkdir(parents=True, exist_ok=True)
+        self._record(check).write_text(json.dumps(recorded._asdict(), indent=2) + "\n")
+
+    def _record(self, check: Check) -> Path:
+        return RESULTS / f"{check.target}.json"
+
+    def _packages(self) -> str:
+        return packages_digest(Path("dist", self._version))
+
+    def _digest(self, check: Check) -> str:
+        inputs = (file for file in self._files if check.reads(file.partition("\t")[2]))
+        return hashlib.sha256("\n".join(inputs).encode()).hexdigest()
+
+    def _expand(self, check: Check, template: str) -> str:
+        seed = int(self._digest(check)[:8], 16) * 10_000
+        return template.format(seed=seed, version=self._version)
+
+    def _command(self, check: Check) -> str:
+        shortened_by = "" if self._is_full else check.shortened_by
+        words = self._expand(check, f"{check.command} {shortened_by}").split()
+        # Keep only the last value of each variable.
+        return " ".join({word.partition("=")[0]: word for word in words}.values())
+
+
+def print_table(release: ReleaseChecks) -> bool:
+    """Print where each check has passed, and return whether all of them have."""
+    passes = {command: release.current_pass(command) for command in release.by_command}
+    width = max(map(len, passes))
+    for command, recorded in passes.items():
+        if recorded is None:
+            print(f"{command:{width}}  has not passed")
+            continue
+        packages = recorded.packages and f"SHA256SUMS {recorded.packages[:12]}"
+        notes = "  ".join(filter(None, [recorded.commit, recorded.counts, packages]))
+        print(
+            format_row(recorded.command, Result(True, recorded.seconds, notes), width)
+        )
+    return all(passes.values())
+
+
+def parse_arguments(
+    arguments: Sequence[str] | None, targets: Sequence[str]
+) -> argparse.Namespace:
+    """Parse the command line, and exit if it or the checkout is unusable."""
+    parser = argparse.ArgumentParser(prog="make release-checks", description=__doc__)
+    parser.add_argument("--only", type=str.split, default=[], help="targets to run")
+    parser.add_argument("--again", type=str.split, default=[], help="targets to repeat")
+    parser.add_argument("--full", action="store_true", help="do not shorten checks")
+    parser.add_argument("--jobs", type=int, default=2, help="checks to run at a time")
+    options = parser.parse_args(arguments)
+    if unknown := sorted({*options.only, *options.again}.difference(targets)):
+        sys.exit(f"no check is named {unknown[0]}; choose from {' '.join(targets)}")
+    if changes := output_of("git", "status", "--short", "--", ".", f":!{RESULTS}"):
+        sys.exit(f"the results belong to a commit, so commit these first:\n{changes}")
+    return options
+
+
+def main(
+    arguments: Sequence[str] | None = None, checks: Sequence[Check] = CHECKS
+) -> int:
+    """Run the checks that have not passed, and return the exit status."""
+    options = parse_arguments(arguments, [check.target for check in checks])
+    release = ReleaseChecks(checks, is_full=options.full)
+    selected = []
+    for command, check in release.by_command.items():
+        if check.target in options.again:
+            release.forget(command)
+        if check.target in options.only or not options.only:
+            selected.append(command)
+
+    # Checks that run side by side must not each install the tools or compile.
+    preparation = "tools native-loads"
+    if not all(map(release.current_pass, selected)):
+        print(f"make {preparation}; the logs are in {LOGS}", flush=True)
+        if not Checks(LOGS).run(preparation).has_passed:
+            release.show_failure(preparation)
+            return 1
+
+    width, failed = max(map(len, selected)), []
+    for command, result in release.run_all(selected, options.jobs, release.must_follow):
+        print(format_row(command, result, width), flush=True)
+        if not result.has_passed:
+            failed.append(command)
+    for command in failed:
+        release.show_failure(command)
+    print(f"\nThe results, with the commit on which each check ran (see {RESULTS}):")
+    if not print_table(release):
+        return 1
+    print("All checks have passed. A release ends with make fixtures.")
+    return 0
+
+
+def prepare_environment(environment: MutableMapping[str, str]) -> None:
+    """Set the variables with which all checks run."""
+    # A variable of this run of make must not narrow a check that then counts as passed.
+    for assignment in environment.pop("MAKEFLAGS", "").partition("-- ")[2].split():
+        if (name := assignment.partition("=")[0]) != "PYTHON":
+            environment.pop(name, None)
+    # As in CI, a skipped test fails, but the native build is optimized.
+    environment.update(CI="true", KVD_OPTIMIZE="2")
+
+
+if __name__ == "__main__":
+    prepare_environment(os.environ)
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit("\ninterrupted; the same command continues with the remaining checks")
