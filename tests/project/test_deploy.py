@@ -109,7 +109,7 @@ def test_backup_unit_finds_the_data_where_the_member_does():
 
 
 def test_unit_can_write_configured_directories_but_not_the_system():
-    """``make fresh`` checks this under systemd."""
+    """``make packages-debian12`` checks this under systemd."""
     assert unit_setting("kvd.service", "ProtectSystem") == "full"
     assert unit_setting("kvd.service", "RuntimeDirectory") == "kvd"
     assert unit_setting("kvd.service", "ProtectHome") == "yes"
