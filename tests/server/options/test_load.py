@@ -8,7 +8,7 @@ import yaml
 
 from kvd.config import Config
 from kvd.config.options import BY_NAME, OPTIONS
-from kvd.config.values import Boolean, Text
+from kvd.config.values import Boolean, Integer, Text
 from kvd.errors import ConfigError
 from kvd.server.options.load import closest_option_name, load
 from kvd.server.options.unsupported_options import (
@@ -729,10 +729,6 @@ def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(opt
         "initial-cluster-token": "t",
         "election-timeout": "2000",
         "heartbeat-interval": "50",
-        "pre-vote": "false",
-        "enable-grpc-gateway": "false",
-        "compact-near-quota": "false",
-        "enable-v2": "false",
         "feature-gates": "LeaseCheckpoint=true",
         "grpc-keepalive-interval": "1h",
         "watch-progress-notify-interval": "1h",
@@ -740,7 +736,6 @@ def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(opt
         "auto-compaction-mode": "revision",
         "auto-compaction-retention": "5m",
         "grpc-keepalive-timeout": "1m1.5s",
-        "strict-reconfig-check": "false",
         "debug": "true",
         "log-package-levels": "http=debug",
         "logger": "zap",
@@ -749,7 +744,6 @@ def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(opt
         "discovery-fallback": "exit",
         "discovery-proxy": "p.example:3128",
         "discovery-endpoints": "a:1",
-        "discovery-insecure-transport": "false",
         "log-format": "json",
         "autopilot-peers": "http://kvd:2380",
         "discovery-srv": "example.com",
@@ -768,11 +762,13 @@ def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(opt
     if text is None and "urls" in option.name:
         text = "http://127.0.0.1:7"
     elif text is None and isinstance(option.kind, Boolean):
-        text = "true"
+        text = "false" if getattr(Config(), option.config_field) else "true"
     elif text is None and isinstance(option.kind, Text):
         text = "some.pem"
     elif text is None:
-        text = str(getattr(Config(), option.config_field) + 1)
+        default = getattr(Config(), option.config_field)
+        is_maximum = isinstance(option.kind, Integer) and default == option.kind.maximum
+        text = str(default - 1 if is_maximum else default + 1)
     want = option.kind.parse(text)
     assert want != getattr(Config(), option.config_field)
     base = {"advertise-client-urls": "http://127.0.0.1:9", **REQUIRED_SETTINGS}
