@@ -27,6 +27,11 @@ LOGS = Path("build/release-checks")
 # The resources of which there is only one.
 PORTS = "the loopback ports"
 PACKAGES = "the release's files in dist"
+# The variables that select tests or scale them down.
+NARROWING_VARIABLES = (
+    *("ONLY", "PYTEST_ADDOPTS", "TEST_SIZE", "UPGRADE_FROM"),
+    *("ITEMS", "MEMORY_MIB", "MINUTES", "QUOTAS"),
+)
 
 
 class Check(NamedTuple):
@@ -77,10 +82,11 @@ INTEGRATION = (
 # The helpers of the integration tests, for a check that runs only some of those tests.
 INTEGRATION_HELPERS = (*COMMON, "tests/integration/*", "!tests/*/test_*.py", "bench/*")
 CGROUPS = (*COMMON, "tests/long/memory_cgroup.py", "tests/fuzzer/*")
-# This is the longest check, and the others cover the rest of the server. Chart.yaml is
-# left out because every release changes the versions in it.
+# This is the longest check, and the others cover the rest of the server. Chart.yaml and
+# the patch for kubeadm are left out, because every release changes the version in them.
 KUBERNETES = (
-    *("tests/long/kubernetes/*", "deploy/Dockerfile", "deploy/helm/*", "!*/Chart.yaml"),
+    *("tests/long/kubernetes/*", "tests/long/s3/seaweedfs.py", "deploy/alerts.yml"),
+    *("deploy/Dockerfile", ".dockerignore", "deploy/helm/*", "!*/Chart.yaml"),
     *("kvd/bootstrap/*", "kvd/features/autopilot/*", "kvd/features/metrics_port.py"),
     "kvd/frontend/admin/status.py",
 )
@@ -175,6 +181,14 @@ def output_of(*command: str) -> str:
     return subprocess.check_output(command, text=True).strip()
 
 
+def files_changed_since(commit: str) -> list[str]:
+    """Return the paths that differ between a commit and the checkout."""
+    tracked = output_of("git", "diff", "--name-only", "--no-renames", commit)
+    untracked = output_of("git", "ls-files", "--others", "--exclude-standard")
+    paths = [*tracked.splitlines(), *untracked.splitlines()]
+    return [path for path in paths if not Path(path).is_relative_to(RESULTS)]
+
+
 def packages_digest(directory: Path) -> str:
     """Return the SHA-256 of a release's ``SHA256SUMS``, or "" if a file differs."""
     sums = directory / "SHA256SUMS"
@@ -216,6 +230,8 @@ class ReleaseChecks(Checks):
         commands = {command, self._expand(check, check.command)}
         if recorded.command not in commands or recorded.digest != self._digest(check):
             return None
+        if self._changed_inputs(check):
+            return None
         if PACKAGES in check.resources and not (
             recorded.packages and recorded.packages == self._packages()
         ):
@@ -230,10 +246,17 @@ class ReleaseChecks(Checks):
         """Run a check, unless its pass has outlasted the checks before it."""
         if recorded := self.current_pass(check):
             return Result(True, recorded.seconds, recorded.counts)
-        self.forget(check)
         result = super().run(check)
+        if changed := ", ".join(self._changed_inputs(self.by_command[check])):
+            with self.log(check).open("a") as log:
+                print(
+                    f"run this check again, because of changes to {changed}", file=log
+                )
+            return result._replace(has_passed=False)
         if result.has_passed:
             self._record_pass(check, result)
+        else:
+            self.forget(check)
         return result
 
     def must_follow(self, command: str, earlier: str) -> bool:
@@ -253,6 +276,10 @@ class ReleaseChecks(Checks):
         )
         RESULTS.mkdir(parents=True, exist_ok=True)
         self._record(check).write_text(json.dumps(recorded._asdict(), indent=2) + "\n")
+
+    def _changed_inputs(self, check: Check) -> list[str]:
+        """Return the inputs that someone has changed since the checks started."""
+        return [*filter(check.reads, files_changed_since(self._commit))]
 
     def _record(self, check: Check) -> Path:
         return RESULTS / f"{check.target}.json"
@@ -303,8 +330,8 @@ def parse_arguments(
     options = parser.parse_args(arguments)
     if unknown := sorted({*options.only, *options.again}.difference(targets)):
         sys.exit(f"no check is named {unknown[0]}; choose from {' '.join(targets)}")
-    if changes := output_of("git", "status", "--short", "--", ".", f":!{RESULTS}"):
-        sys.exit(f"the results belong to a commit, so commit these first:\n{changes}")
+    if changed := ", ".join(files_changed_since("HEAD")):
+        sys.exit(f"the results belong to a commit, so commit these first: {changed}")
     return options
 
 
@@ -345,10 +372,10 @@ def main(
 
 def prepare_environment(environment: MutableMapping[str, str]) -> None:
     """Set the variables with which all checks run."""
-    # A variable of this run of make must not narrow a check that then counts as passed.
-    for assignment in environment.pop("MAKEFLAGS", "").partition("-- ")[2].split():
-        if (name := assignment.partition("=")[0]) != "PYTHON":
-            environment.pop(name, None)
+    # A check that the caller has narrowed must not count as passed. MAKEFLAGS holds
+    # the variables of make's command line, which would also override the Makefile's.
+    for name in ("MAKEFLAGS", *NARROWING_VARIABLES):
+        environment.pop(name, None)
     # As in CI, a skipped test fails, but the native build is optimized.
     environment.update(CI="true", KVD_OPTIMIZE="2")
 

@@ -17,6 +17,7 @@ tools native-loads:
 \t@true
 server manual install:
 \t@echo $@$(MINUTES) >> runs; echo 'the reason'; test ! -e broken-$@
+\t@test ! -e edit-$@ || echo edited >> docs/page.rst
 build:
 \t@echo $@ >> runs; mkdir -p dist/1.0; echo $$$$ > dist/1.0/package
 \t@cd dist/1.0; sha256sum package > SHA256SUMS
@@ -49,7 +50,7 @@ def run(tmp_path, monkeypatch):
     monkeypatch.delenv("MAKEFLAGS", raising=False)
     monkeypatch.delenv("MINUTES", raising=False)
     git("init")
-    Path(".gitignore").write_text("/build\n/dist\n/runs\n/broken-*\n")
+    Path(".gitignore").write_text("/build\n/dist\n/runs\n/broken-*\n/edit-*\n")
     Path("setup.py").write_text("print('1.0')")
     commit("Makefile", f".PHONY: build{MAKEFILE}")
 
@@ -103,6 +104,17 @@ def test_repeated_check_that_fails_loses_its_earlier_pass(run):
     assert run() == (1, {"server1"})
 
 
+@pytest.mark.parametrize("editor", ["manual", "install"])
+def test_check_does_not_count_if_its_inputs_change_during_the_run(run, editor):
+    commit("docs/page.rst", "text")
+    Path(f"edit-{editor}").touch()
+    assert run("--jobs=1") == (1, ALL)
+    Path(f"edit-{editor}").unlink()
+    git("checkout", "docs")
+    status, repeated = run()
+    assert (status, editor in repeated, "server1" in repeated) == (0, True, False)
+
+
 def test_partial_run_fails_while_other_checks_have_not_passed(run, capsys):
     assert run("--only=manual") == (1, {"manual"})
     assert capsys.readouterr().out.count("has not passed") == 3
@@ -116,7 +128,7 @@ def test_full_run_counts_for_a_shortened_one_but_not_the_reverse(run):
 
 def test_uncommitted_change_is_rejected(run):
     Path("setup.py").write_text("print('1.1')")
-    with pytest.raises(SystemExit, match=r"commit these first:\s+M setup.py"):
+    with pytest.raises(SystemExit, match=r"commit these first: setup\.py$"):
         run()
 
 
@@ -126,9 +138,8 @@ def test_unknown_check_is_rejected_with_the_known_ones(run):
 
 
 def test_checks_forbid_skips_and_ignore_variables_that_would_narrow_them():
-    variables = {"ONLY": "s3 soak", "CI": "false", "PYTHON": "python3.13"}
-    flags = r" -- ONLY=s3\ soak CI=false PYTHON=python3.13"
-    environment = {"MAKEFLAGS": flags, **variables}
+    environment = {"MAKEFLAGS": " -- CI=false", "CI": "false", "PYTHON": "python3.13"}
+    environment |= {"ONLY": "delays", "MINUTES": "5"}
     release_checks.prepare_environment(environment)
     assert environment == {"CI": "true", "KVD_OPTIMIZE": "2", "PYTHON": "python3.13"}
 
