@@ -16,8 +16,7 @@ def ignored_pins(monkeypatch):
 
 
 def start_member(workload, **settings):
-    cluster = FakeCluster(1, founded_level=2, **settings)
-    cluster[1].feature_level_max = 2
+    cluster = FakeCluster(1, **settings)
     cluster[1].more_machines = [workload.v3]
     return cluster.start(), cluster[1]
 

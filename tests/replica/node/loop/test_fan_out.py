@@ -7,7 +7,6 @@ from kvd.replica.node.loop.fan_out import (
     FAN_OUT_SECONDS_MAX,
     FAN_OUT_SECONDS_PER_ENTRY,
 )
-from kvd.store.membership.feature_level import NEWEST
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.watchers import CALLBACKS_MAX
@@ -23,9 +22,8 @@ class FanOut:
 
     def __init__(self, watchers):
         v3 = V3()
-        self.cluster = FakeCluster(1, founded_level=NEWEST)
+        self.cluster = FakeCluster(1)
         self.member = self.cluster[1]
-        self.member.feature_level_max = NEWEST
         self.member.more_machines = [v3]
         self.cluster.start().run(1.0)
         self.responses = []  # the number of events in each

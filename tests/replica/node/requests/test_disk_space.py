@@ -12,7 +12,6 @@ from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
 from kvd.replica.interfaces import AppliedResult
 from kvd.replica.node.requests.disk_space import DiskSpaceGuard
 from kvd.store.membership import codec
-from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf import messages as pb
@@ -245,10 +244,8 @@ def test_leader_accepts_only_deletions_while_its_quorum_needs_a_nearly_full_disk
 
 @pytest.mark.parametrize("has_successor", [False, True])
 def test_put_that_reaches_a_low_leader_is_rejected_or_passed_to_the_next(has_successor):
-    cluster = FakeCluster(3)
-    for one in cluster.all():
-        one.feature_level_max = NEWEST
-    cluster.start().run(2.0)
+    cluster = FakeCluster(3).start()
+    cluster.run(2.0)
     leader, follower = cluster.leader, cluster.followers[0]
     set_free_space(cluster)
     if has_successor:
