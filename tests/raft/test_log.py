@@ -99,7 +99,7 @@ def test_find_conflict_by_term_agrees_with_a_linear_search(
         assert found == max(log.wal_offset - 1, 0), "only a snapshot can help"
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=random_runs(60), deadline=None)
 @given(
     st.lists(st.binary(max_size=30), min_size=1, max_size=10),
     st.integers(0, 300),

@@ -5,6 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.raft.quorum import VoteResult, highest_value_on_quorum, majority, vote_result
+from tests.support.sizes import random_runs
 
 
 @pytest.mark.parametrize(
@@ -24,7 +25,7 @@ def test_quorum_value_is_the_highest_value_that_a_majority_reached(values):
     assert highest_value_on_quorum(values) == wanted
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=random_runs(60), deadline=None)
 @given(
     st.sets(st.integers(1, 7), min_size=1),
     st.dictionaries(st.integers(1, 9), st.booleans()),

@@ -10,6 +10,7 @@ from kvd.raft.messages import (
     ReadIndexRequest,
     ReadIndexResponse,
 )
+from tests.support.sizes import sized
 
 from .network import (
     Network,
@@ -285,7 +286,7 @@ def test_process_pause_at_any_step_of_a_read_never_yields_stale_data(reader, ste
         for message in held:
             network.hand_over(message)
         committed = max(network.committed)
-        network.tick(count=40)
+        network.tick(count=sized(40, small=20))
         network.check()
         late = network[reader].reads
         assert late.get(8, committed) >= index_of_concurrent_write(network), (
@@ -299,7 +300,7 @@ def pause(network, paused):
     """Let the other members elect a leader and commit a write while one is paused."""
     network.isolate(paused)
     others = [m.id for m in network if m.id != paused]
-    for _ in range(100):
+    for _ in range(sized(100, small=40)):
         network.tick(*others)
     leader = max(
         (m for m in network if m.id != paused and m.raft.role is RaftRole.LEADER),

@@ -74,7 +74,9 @@ def check_bit_flips(machine, *, stride):
     assert outcomes == {True, False}
 
 
-@pytest.mark.parametrize("stride", [pytest.param(1, marks=pytest.mark.slow), 29])
+@pytest.mark.parametrize(
+    "stride", [pytest.param(1, marks=pytest.mark.slow), sized(29, small=87)]
+)
 @pytest.mark.parametrize("end", ENDS)
 @pytest.mark.parametrize(
     ("last_save", "settings"),
@@ -96,7 +98,7 @@ def test_bit_flip_just_after_a_wal_rotation_never_silently_loses_data():
     machine = member(LAST_SAVES["vote"])
     machine.persistence.wal.cut()
     assert len(machine.bytes_of(machine.segments()[-1])) == SEGMENT_HEADER_BYTES
-    check_bit_flips(machine, stride=13)
+    check_bit_flips(machine, stride=sized(13, small=39))
 
 
 def with_last_record_at(start, save):
@@ -117,7 +119,7 @@ def test_corrupt_vote_in_the_last_wal_record_is_not_mistaken_for_a_torn_write(
     """A vote ends in zeros, which may be all that it has in its last sector."""
     start = SECTOR - before_boundary
     machine, path, end = with_last_record_at(start, (state(7, vote=7), []))
-    for at in range(start, end):
+    for at in range(start, end, sized(1, small=3)):
         other = clone(machine)
         other.bytes_of(path)[at] ^= 0x20
         with pytest.raises(CorruptionError, match="not a torn write"):

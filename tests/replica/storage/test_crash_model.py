@@ -243,5 +243,6 @@ def test_simulated_crash_test_catches_a_planted_storage_bug(
 ):
     monkeypatch.setattr(owner, name, bug)
     with pytest.raises((AssertionError, KvdError, OSError)):
-        for seed in range(270, 870):  # These seeds expose the rarest bug early.
+        # The first two seeds expose the rarest bugs, until the workload changes.
+        for seed in (309, 557, *range(270, 870)):
             run_with_power_failures(seed, 20, seed % 100)

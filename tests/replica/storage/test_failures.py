@@ -219,7 +219,7 @@ def check_enospc_in_save():
     machine = started()
     (path,) = machine.segments()
     used = machine.disk.used
-    for free_space in range(len(machine.bytes_of(path))):
+    for free_space in range(0, len(machine.bytes_of(path)), sized(1, small=5)):
         machine = started()
         machine.disk.capacity = used + free_space
         saving = machine.persistence.save(None, (entry(4, data=b"x" * 5000),), None)

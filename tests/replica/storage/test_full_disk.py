@@ -15,6 +15,7 @@ from tests.replica.storage.fakes import (
     meta_at,
     state,
 )
+from tests.support.sizes import sized
 
 ENOSPC = OSError(errno.ENOSPC, "No space left on device")
 
@@ -89,7 +90,7 @@ WAL_SETTINGS = pytest.mark.parametrize(
 
 
 @WAL_SETTINGS
-@pytest.mark.parametrize("spare_bytes", [0, 9])
+@pytest.mark.parametrize("spare_bytes", [9, 0][:: sized(1, small=2)])
 def test_running_member_resumes_whenever_its_disk_was_filled(spare_bytes, settings):
     for machine in fill_at_each_call(spare_bytes, **settings):
         for step, _ in steps_of_a_member(machine):
@@ -108,7 +109,7 @@ def test_running_member_resumes_whenever_its_disk_was_filled(spare_bytes, settin
 
 
 @WAL_SETTINGS
-@pytest.mark.parametrize("is_clean", [False, True])
+@pytest.mark.parametrize("is_clean", [False, True][:: sized(1, small=2)])
 def test_member_that_stops_on_a_full_disk_keeps_its_writes(is_clean, settings):
     for machine in fill_at_each_call(9, **settings):
         acknowledged = 3

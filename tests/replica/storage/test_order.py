@@ -19,6 +19,7 @@ from tests.replica.storage.fakes import (
     seeded,
     state,
 )
+from tests.support.sizes import random_runs
 
 MEMBER = f"{DATA_DIR}/member"
 
@@ -184,7 +185,7 @@ def check_crash_points(action, *, before, after):
     assert total > 10
     seen = set()
     for cut_at in range(total + 1):
-        for seed in range(4):
+        for seed in range(random_runs(4)):
             machine = with_log()
             machine.disk.cut_at = cut_at
             with contextlib.suppress(PowerCut):

@@ -33,6 +33,7 @@ from tests.replica.storage.fakes import (
 )
 from tests.replica.storage.tail_rule_helpers import offsets
 from tests.simulator.disks import FaultyDisk
+from tests.support.sizes import sized
 
 SAVES = 4  # The number of two-entry saves after the first save.
 
@@ -144,7 +145,7 @@ def check_mid_log_corruption():
     machine, path, starts = unclosed_wal()
     good = bytes(machine.bytes_of(path))
     for start, end in pairwise(starts[:-1]):
-        for at in range(start, end):
+        for at in range(start, end, sized(1, small=5)):
             machine, _, _ = unclosed_wal()
             bad = bytearray(good)
             bad[at] ^= 0x10

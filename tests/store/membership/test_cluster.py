@@ -26,6 +26,7 @@ from kvd.store.membership.members import (
 )
 from kvd.store.state_machine import run_to_completion
 from tests.store.membership.cluster_helpers import add, apply_request, cluster, record
+from tests.support.sizes import random_runs
 
 __all__ = ["cluster"]  # a fixture
 
@@ -269,7 +270,7 @@ urls = st.lists(st.text(max_size=10), max_size=3).map(tuple)
         stays_learner=st.booleans(),
     )
 )
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=random_runs(60), deadline=None)
 def test_member_record_round_trips(member):
     assert decode_record(encode_record(member)) == member
 

@@ -13,6 +13,7 @@ from kvd.store.mvcc.records import encode_deletion, encode_record
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
+from tests.support.sizes import sized
 
 from .conftest import Subject, finished
 
@@ -300,13 +301,13 @@ def test_checksum_of_a_large_store_is_computed_incrementally():
 
 
 def test_reads_stay_correct_after_garbage_collecting_a_long_history():
-    subject = Subject()
-    for number in range(21_000):
+    subject, count = Subject(), sized(21_000, small=11_000)
+    for number in range(count):
         subject.put(b"%d" % (number % 7))
         subject.v3.publish()
-    subject.compact(20_500)
+    subject.compact(count - 500)
     subject.collect_all_garbage()
-    for revision in (20_500, 20_750, 21_001):
+    for revision in (count - 500, count - 250, count + 1):
         found = subject.range(**EVERYTHING, revision=revision)[0]
         newest = {kv.mod_revision for kv in found}
         assert newest == set(range(revision - 6, revision + 1))

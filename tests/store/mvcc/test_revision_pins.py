@@ -6,6 +6,8 @@ No step size is patched, because that would have no effect on the native build.
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from kvd.errors import InvariantViolated
@@ -14,6 +16,7 @@ from kvd.store.protobuf import messages as pb
 from tests.store.mvcc import long_reads
 from tests.store.mvcc.conftest import finished
 from tests.store.mvcc.long_reads import KEYS, READS, Workload
+from tests.support.sizes import sized
 
 each_read = pytest.mark.parametrize("read", READS)
 FREED = "was freed during a read"
@@ -53,7 +56,7 @@ def is_correct_despite_disturbances(workload, read):
 
 @each_read
 def test_long_read_matches_the_model_beside_writes_and_compactions(workload, read):
-    for _ in range(4):
+    for _ in range(sized(4, small=2)):
         assert is_correct_despite_disturbances(workload, read)
 
 
@@ -61,7 +64,7 @@ def test_long_read_matches_the_model_beside_writes_and_compactions(workload, rea
 @each_read
 def test_without_pins_a_long_read_fails_but_is_never_wrong(workload, read):
     errors = []
-    for _ in range(8):
+    for _ in range(sized(8, small=4)):
         try:
             assert is_correct_despite_disturbances(workload, read)
         except InvariantViolated as error:
@@ -118,13 +121,11 @@ def test_without_pins_a_compaction_just_above_the_pin_fails_a_read(workload, rea
         next(steps)
 
 
-@each_read
 @pytest.mark.parametrize(
-    "freed",
-    [0, 20, 70, 1000],
-    ids=["before", "within-a-revision", "within-overwritten-records", "after"],
+    ("read", "freed"), [*product(READS, [0, 20, 70, 1000])][:: sized(1, small=3)]
 )
 def test_read_can_start_at_any_point_of_a_collection(workload, read, freed):
+    """The points are before, within a revision, within old records, and after."""
     workload.write_randomly(40)
     workload.compact()
     workload.subject.collect_all_garbage()

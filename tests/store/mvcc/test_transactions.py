@@ -13,6 +13,7 @@ from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.results import DeleteResult, PutResult
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import IncrementalApply
+from tests.support.sizes import random_runs
 
 from .conftest import Subject, finished
 
@@ -70,7 +71,10 @@ def compared():
 @pytest.mark.parametrize("step_keys", [1, transaction.STEP_KEYS])
 @pytest.mark.parametrize("result", RESULTS)
 @pytest.mark.parametrize("target", FIELDS)
-@settings(max_examples=20, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=random_runs(20),
+    suppress_health_check=[HealthCheck.function_scoped_fixture],
+)
 @given(
     interval=st.sampled_from(
         [(b"a", b""), (b"a", b"c"), (b"a", b"\0"), (b"x", b""), (b"x", b"\0")]

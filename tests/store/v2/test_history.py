@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tracemalloc
+from itertools import product
 
 import pytest
 
@@ -11,7 +12,7 @@ from kvd.store.state_machine import run_to_completion
 from kvd.store.v2 import watchers
 from kvd.store.v2.history import BYTES_MAX
 from kvd.store.v2.machine import V2
-from tests.store.v2.states import state_of
+from tests.support.sizes import sized
 
 EVENTS = 5000
 MIB = 1 << 20
@@ -51,8 +52,9 @@ def restored(written, size, make_subject, before=0):
     return other
 
 
-@pytest.mark.parametrize("size", [EVENTS, 2 * EVENTS])
-@pytest.mark.parametrize("before", [0, 50])
+@pytest.mark.parametrize(
+    ("size", "before"), [*product([EVENTS, 2 * EVENTS], [0, 50])][:: sized(1, small=3)]
+)
 def test_restored_member_can_replay_every_event_of_the_snapshot(
     written, make_subject, size, before
 ):
@@ -155,7 +157,7 @@ def test_values_of_deleted_and_expired_keys_count_toward_the_history_size_limit(
 
 def test_history_size_limit_counts_four_bytes_per_character_of_a_key(make_subject):
     subject = make_subject()
-    for number in range(200):
+    for number in range(BYTES_MAX // MIB + 8):
         subject.set("/\N{GRINNING FACE}" + large(number, MIB // 4))
     assert len(subject.v2._store.history) == BYTES_MAX // MIB - 1
 
@@ -184,9 +186,25 @@ def test_values_are_not_duplicated_in_memory_between_history_and_key_tree(
         assert (len(distinct), all_of_them) == (10, 20)
 
 
+def is_equal(*subjects):
+    """Compare two stores that have only /k. ``state_of`` is slow for large values."""
+    first, second = (
+        (
+            store.index,
+            store.stats.replicated_counters(),
+            store.history.all(),
+            store.find("/k"),
+            len(store.root),
+        )
+        for store in (subject.v2._store for subject in subjects)
+    )
+    return first == second
+
+
 def test_oversized_history_in_a_snapshot_is_truncated_while_loading(make_subject):
+    writes = sized(100, small=50)
     # A very long history allows 1 KiB per event, which is effectively no limit here.
-    before = overwritten(make_subject, 100, of_size(300_000))
+    before = overwritten(make_subject, writes, of_size(300_000))
     assert before.v2.oldest_watchable_index == 1
     after = make_subject()
     section = before.v2.snapshot()
@@ -199,8 +217,8 @@ def test_oversized_history_in_a_snapshot_is_truncated_while_loading(make_subject
     finally:
         tracemalloc.stop()
     assert peak < BYTES_MAX + 8 * MIB, "peak memory exceeded the history limit"
-    always = overwritten(make_subject, 100)
-    assert state_of(after.v2) == state_of(always.v2)
+    always = overwritten(make_subject, writes)
+    assert is_equal(after, always)
     for item in (after, always):
-        item.set("/k", large(101))
-    assert state_of(after.v2) == state_of(always.v2)
+        item.set("/k", large(writes + 1))
+    assert is_equal(after, always)

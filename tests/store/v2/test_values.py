@@ -80,7 +80,7 @@ def test_expiration_time_zero_decodes_as_permanent():
 
 @given(st.binary(max_size=80), st.integers(0, 80), st.integers(0, 255))
 @example(b"", 0, 0)
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=random_runs(200), deadline=None)
 def test_malformed_command_never_crashes_the_state_machine(noise, at, octet):
     good = bytearray(encode_command(Command(Op.SET, "/a/b", "value", prev_value="x")))
     corrupt = bytes(good[: at % len(good)]) + bytes([octet]) + bytes(good[at + 1 :])
