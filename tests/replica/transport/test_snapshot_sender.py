@@ -23,8 +23,10 @@ from kvd.replica.transport.snapshot_sender import BLOCK_CHUNKS, DECLINED_SECONDS
 from tests.replica.transport import network
 from tests.replica.transport.network import META, TransportCluster
 from tests.replica.transport.raw_peer import RawPeerClient
+from tests.support.sizes import sized
 
-CONTENT = random.Random(1).randbytes(3 * CHUNK_BYTES * CHUNKS_IN_FLIGHT_MAX + 17)
+WINDOW_BYTES = CHUNK_BYTES * CHUNKS_IN_FLIGHT_MAX
+CONTENT = random.Random(1).randbytes(sized(3, small=2) * WINDOW_BYTES + 17)
 INSTALL_SNAPSHOT = InstallSnapshot(2, 1, 8, META)
 
 

@@ -14,6 +14,7 @@ from kvd.replica.node.peers.leadership_transfer import (
 from kvd.replica.node.periodic.disk_health import TRANSFER_PAUSE_ELECTIONS
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.replica.node.fakes import FakeCluster
+from tests.support.sizes import sized
 
 FULL = 0
 PLENTY = 1 << 40
@@ -144,7 +145,7 @@ def test_leader_keeps_leadership_when_the_disks_of_all_members_hang(log_lines):
     for one in cluster.all():
         one.disk.sync_seconds = 10_000.0
     result = put(leader)
-    cluster.run(60.0)
+    cluster.run(sized(60, small=20))
     assert cluster.result(result).may_take_effect
     assert cluster.leader is leader
     assert changes == []
@@ -220,6 +221,7 @@ def test_leader_resigns_only_if_it_cannot_save_the_snapshot_for_a_follower(has_s
     assert (cluster.leader is leader) is has_space
 
 
+@pytest.mark.slow
 def test_leader_without_space_for_a_snapshot_stays_if_no_follower_needs_one():
     cluster = FakeCluster(3, snapshot_count=20, memory_log_bytes=2000).start()
     leader = cluster.leader
@@ -254,6 +256,7 @@ def test_leader_does_not_resign_in_favor_of_the_follower_that_needs_the_snapshot
         assert not leader.node.status().raft.transferring_to
 
 
+@pytest.mark.slow
 def test_failed_transfer_for_a_followers_snapshot_is_retried_soon(log_lines):
     cluster = FakeCluster(3, memory_log_bytes=2000).start()
     leader = cluster.leader

@@ -312,6 +312,7 @@ def no_quorum_warnings(cluster: FakeCluster, ticks: int) -> list[str]:
     return [line for line in lines if line.startswith("no quorum")]
 
 
+@pytest.mark.slow
 def test_lost_quorum_is_logged_with_recovery_advice():
     cluster = FakeCluster(3).start()
     _, second, third = cluster.all()

@@ -9,8 +9,10 @@ from kvd.replica.apply.request import EntryRequest, RequestId, encode_request
 from kvd.replica.node.periodic.corruption_check import REPORT_TIMEOUT_SECONDS
 from tests.replica.node.fakes import FakeCluster
 from tests.replica.node.node_helpers import put
+from tests.support.sizes import sized
 
 PERIOD = 60.0  # The check interval, kept short because tests run every tick of it.
+SHORT_PERIOD = 10.0  # For tests that wait for periodic checks.
 LONG_PERIOD = (
     3.3 * REPORT_TIMEOUT_SECONDS
 )  # For tests that wait until a check times out.
@@ -46,23 +48,23 @@ def errors(log_lines):
 
 
 def test_matching_checksums_log_no_errors(log_lines):
-    cluster = cluster_with_keys(3)
+    cluster = cluster_with_keys(3, state_check_seconds=SHORT_PERIOD)
     assert all(one.node.corruption_check.index == 0 for one in cluster.all())
-    cluster.run(PERIOD + 1)
+    cluster.run(SHORT_PERIOD + 1)
     found = {one.node.corruption_check.index for one in cluster.all()}
     assert len(found) == 1
     assert found != {0}
     for one in cluster.all():
         others = {1, 2, 3} - {one.member_id}
         assert differing(one) == dict.fromkeys(others, False)
-    cluster.run(PERIOD + 1)
+    cluster.run(SHORT_PERIOD + 1)
     assert {one.node.corruption_check.index for one in cluster.all()} != found
     assert errors(log_lines) == []
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_corrupt_member_stops_after_a_second_checksum_mismatch(role, log_lines):
-    cluster = cluster_with_keys(3)
+    cluster = cluster_with_keys(3, state_check_seconds=SHORT_PERIOD)
     corrupt = cluster.leader if role == "leader" else cluster.followers[0]
     flip_bit(corrupt)
     request_check(corrupt)
@@ -88,7 +90,7 @@ def test_corrupt_member_stops_after_a_second_checksum_mismatch(role, log_lines):
     corrupt.running = False
     cluster.run(3.0)
     cluster.result(put(cluster.leader, "/a", "goes on"))
-    cluster.run(PERIOD + 1)
+    cluster.run(SHORT_PERIOD + 1)
     assert differing(others[0]) == {corrupt.member_id: True, others[1].member_id: False}
 
 
@@ -179,7 +181,7 @@ def test_corruption_checks_from_before_a_restart_are_not_evaluated_again():
     corrupt.fatal.clear()
     # An operator lifted the quarantine. Replaying the log restores a correct state.
     corrupt.start()
-    cluster.run(30.0)
+    cluster.run(sized(30, small=8))
     assert corrupt.fatal == []
     request_check(corrupt)
     cluster.run(2.0)
@@ -196,9 +198,9 @@ def test_corruption_check_can_be_disabled():
 
 
 def test_single_member_cluster_runs_no_corruption_check():
-    cluster = cluster_with_keys(1)
+    cluster = cluster_with_keys(1, state_check_seconds=SHORT_PERIOD)
     before = cluster[1].node.applied_index
-    cluster.run(2 * PERIOD)
+    cluster.run(2 * SHORT_PERIOD)
     assert cluster[1].node.applied_index == before
 
 
