@@ -18,6 +18,7 @@ from kvd.bootstrap.agreement import (
 )
 from kvd.errors import DataLost, PeerError
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
+from tests.support.sizes import sized
 
 SILENT = PeerError("no response within 3 seconds")
 LOST = DataLost("member 1 has already been bootstrapped")
@@ -120,7 +121,7 @@ def test_cluster_bootstraps_at_the_lowest_feature_level_among_its_members():
 @pytest.mark.parametrize("two", [SILENT, PeerError("connection refused")])
 def test_unreachable_member_blocks_bootstrap_indefinitely(two):
     requesting = ScriptedAgreement(two, state_with_list(ALL))
-    requesting.run(600)
+    requesting.run(sized(600, small=150))
     assert requesting.result is None
     requesting.responses[2] = state_with_list(ALL)
     requesting.run(1)
@@ -369,11 +370,17 @@ class BootstrapSimulation:
             self.differing += one.kept != started[0].kept
 
 
+def random_scenarios():
+    """Run random scenarios one at a time, and yield each finished simulation."""
+    for seed in range(120):
+        simulation = BootstrapSimulation(seed, 2 + seed % 3)
+        simulation.run(40)
+        yield simulation
+
+
 def run_random_scenarios():
     """Run random scenarios, and count all, unsafe and inconsistent bootstraps."""
-    simulations = [BootstrapSimulation(seed, 2 + seed % 3) for seed in range(120)]
-    for simulation in simulations:
-        simulation.run(40)
+    simulations = list(random_scenarios())
     return tuple(
         sum(getattr(item, name) for item in simulations)
         for name in ("bootstraps", "forgotten", "differing")
@@ -419,8 +426,7 @@ def test_simulation_catches_the_bug_of_sending_the_data_directory_id_too_early(
         start(self)
 
     monkeypatch.setattr(SimulatedMember, "start", keeps_its_id)
-    _, forgotten, _ = run_random_scenarios()
-    assert forgotten > 0
+    assert any(simulation.forgotten for simulation in random_scenarios())
 
 
 @pytest.mark.slow

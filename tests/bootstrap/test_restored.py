@@ -1,6 +1,7 @@
 """Members that restore a backup form one cluster, or wait and say why."""
 
 from contextlib import suppress
+from itertools import product
 
 import pytest
 from twisted.logger import capturedLogs, formatEvent
@@ -8,6 +9,7 @@ from twisted.logger import capturedLogs, formatEvent
 from kvd.errors import ConfigError, DataLost, ExpectedByPeer
 from tests.bootstrap.growing_cluster import listed
 from tests.bootstrap.restored_cluster import RestoredCluster
+from tests.support.sizes import sized
 
 
 @pytest.fixture
@@ -40,7 +42,7 @@ def test_restored_member_has_its_bump_as_the_only_uncommitted_entry(cluster):
         assert status.last_index == status.commit + 1
 
 
-@pytest.mark.parametrize("has_data", [True, False])
+@pytest.mark.parametrize("has_data", [True, False][:: sized(1, small=2)])
 def test_no_member_serves_if_one_has_other_data_or_none(cluster, log, has_data):
     cluster.restore(*cluster.others)
     if has_data:
@@ -59,7 +61,7 @@ def test_empty_member_without_initial_cluster_stops_beside_restored_peers(cluste
         cluster.run(*cluster.hosts)
 
 
-@pytest.mark.parametrize("is_same_backup", [False, True])
+@pytest.mark.parametrize("is_same_backup", [False, True][:: sized(1, small=2)])
 def test_restored_members_wait_for_the_last_old_member(cluster, log, is_same_backup):
     if is_same_backup:
         cluster.restore(*cluster.hosts)
@@ -75,6 +77,7 @@ def test_restored_members_wait_for_the_last_old_member(cluster, log, is_same_bac
     cluster.assert_one_restored_cluster()
 
 
+@pytest.mark.slow
 def test_force_new_cluster_starts_a_restored_member_whose_peer_is_gone(cluster):
     first, second, _ = cluster.hosts
     cluster.restore(first, second)
@@ -98,6 +101,7 @@ def test_members_that_were_each_restored_alone_wait_for_each_other(cluster, log)
     assert "members of another cluster (m2 and m3)" in log()
 
 
+@pytest.mark.slow
 def test_member_restored_alone_waits_beside_one_that_already_serves(cluster):
     cluster.restore(*cluster.hosts, is_alone=True)
     assert cluster.run(cluster.first, seconds=5) == [cluster.first]
@@ -113,8 +117,10 @@ def test_member_restored_alone_ignores_empty_peers(cluster):
     assert cluster.first in cluster.run(cluster.first, seconds=5)
 
 
-@pytest.mark.parametrize("peers", ["old", "restored together"])
-@pytest.mark.parametrize("is_forced", [False, True])
+@pytest.mark.parametrize(
+    ("peers", "is_forced"),
+    [*product(["old", "restored together"], [False, True])][:: sized(1, small=3)],
+)
 def test_member_restored_alone_waits_for_peers_with_data(cluster, peers, is_forced):
     first = cluster.first
     if peers == "old":
@@ -132,6 +138,7 @@ def test_member_restored_alone_waits_for_peers_with_data(cluster, peers, is_forc
     assert first in cluster.run(seconds=5)
 
 
+@pytest.mark.slow
 def test_old_members_cannot_hold_back_a_restored_member_that_has_run(cluster):
     cluster.run(*cluster.hosts, seconds=5)
     for host in cluster.others:
@@ -168,6 +175,7 @@ def test_autopilot_reports_that_a_restored_peer_is_waiting(cluster, log):
     assert "does not run autopilot" not in log()
 
 
+@pytest.mark.slow
 def test_directory_of_an_earlier_restore_cannot_stop_the_new_members(cluster):
     """Both restores have the same member and cluster IDs."""
     cluster.restore(*cluster.hosts)

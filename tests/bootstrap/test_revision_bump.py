@@ -20,6 +20,7 @@ from tests.bootstrap.force_helpers import (
 from tests.bootstrap.revision_bump_helpers import document, post, write
 from tests.replica.apply.conftest import NOW, SECOND
 from tests.server.harness import CONFIG, GET, PUT, MemberHarness
+from tests.support.sizes import sized
 
 
 @pytest.fixture
@@ -66,7 +67,9 @@ def test_the_same_backup_can_be_restored_twice(harness):
 
 
 @pytest.mark.parametrize(
-    "order", list(permutations(["/morning", "/noon", "/data"])), ids="".join
+    "order",
+    list(permutations(["/morning", "/noon", "/data"]))[:: sized(1, small=5)],
+    ids="".join,
 )
 def test_each_recovery_exceeds_the_last_one_whatever_the_age_of_its_data(
     harness, order

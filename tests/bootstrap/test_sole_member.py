@@ -13,6 +13,7 @@ from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.server.components import node_settings
 from kvd.testing import InMemoryCluster
 from tests.bootstrap.growing_cluster import GrowingCluster, listed, wipe
+from tests.support.sizes import sized
 
 GROWTH_ADVICE = "Set initial-cluster-state: existing"
 
@@ -78,7 +79,7 @@ def beside_only_a_replica(cluster):
         added_again_but_not_started,
         added_again,
         beside_only_a_replica,
-    ],
+    ][:: sized(1, small=6)],
 )
 def test_emptied_first_member_stops_without_writing_a_log(cluster, history):
     history(cluster)
@@ -103,6 +104,7 @@ def test_message_names_the_peer_and_lists_the_safest_remedy_first(cluster):
         cluster.start(cluster.first)
 
 
+@pytest.mark.slow
 def test_first_member_serves_again_once_its_disk_is_mounted(cluster):
     cluster.grow()
     disk = wipe(cluster.first)
@@ -139,7 +141,7 @@ def test_pause_of_the_process_does_not_count_as_listening(cluster):
         first.wait_until_serving()
 
 
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("count", [1, 3][:: sized(1, small=2)])
 def test_existing_state_prevents_a_bootstrap_while_the_peers_are_down(cluster, count):
     cluster.grow()
     for host in cluster.others:
@@ -148,7 +150,9 @@ def test_existing_state_prevents_a_bootstrap_while_the_peers_are_down(cluster, c
         cluster.join(cluster.first, cluster.hosts[:count])
 
 
-@pytest.mark.parametrize("recover", ["restore_first", "force_first"])
+@pytest.mark.parametrize(
+    "recover", ["restore_first", "force_first"][:: sized(1, small=2)]
+)
 def test_survivor_keeps_serving_while_old_members_dial_it(cluster, recover):
     cluster.grow()
     getattr(cluster, recover)()
@@ -184,6 +188,7 @@ def test_forged_handshakes_do_not_stop_a_member_that_has_data(cluster):
         cluster.start(cluster.first)
 
 
+@pytest.mark.slow
 def test_cluster_that_was_stopped_and_wiped_bootstraps_again(cluster, log_lines):
     cluster.grow()
     for host in cluster.hosts:
@@ -193,6 +198,7 @@ def test_cluster_that_was_stopped_and_wiped_bootstraps_again(cluster, log_lines)
     cluster.grow()
 
 
+@pytest.mark.slow
 def test_address_can_be_reused_after_its_member_was_removed(cluster):
     cluster.grow()
     cluster.remove_first()
@@ -236,6 +242,7 @@ def test_single_in_memory_member_does_not_listen():
     assert InMemoryCluster(1).seconds < 3
 
 
+@pytest.mark.slow
 def test_outgrown_member_gives_advice_at_the_growth_and_at_each_start(
     cluster, log_lines
 ):

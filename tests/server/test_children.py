@@ -117,6 +117,7 @@ def test_lock_released_by_a_later_shutdown_trigger_is_free_after_a_restart(harne
     harness.stop()
 
 
+@pytest.mark.slow
 def test_shutdown_triggers_release_more_locks_than_a_client_sends_at_once(harness):
     member = harness.start()
     client = v3_client(member)

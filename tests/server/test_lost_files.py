@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.server.cluster_helpers import MEMBER, SNAP, WAL, Cluster
+from tests.support.sizes import sized
 
 
 @pytest.fixture
@@ -85,7 +88,7 @@ def test_member_outlives_the_loss_of_any_file(cluster, errors, role, kind, actio
             cluster.assert_has_every_write(running)
 
 
-@pytest.mark.parametrize("kind", sorted(REPLACED))
+@pytest.mark.parametrize("kind", sorted(REPLACED)[:: sized(1, small=4)])
 def test_idle_cluster_survives_the_same_loss_on_all_members(cluster, kind):
     for member in cluster.members:
         damage(cluster, member, kind, "delete")
@@ -99,8 +102,12 @@ def test_idle_cluster_survives_the_same_loss_on_all_members(cluster, kind):
         cluster.assert_has_every_write(member)
 
 
-@pytest.mark.parametrize("action", ["delete", "truncate"])
-@pytest.mark.parametrize("kind", sorted(REPLACED | {"obsolete segment"}))
+@pytest.mark.parametrize(
+    ("action", "kind"),
+    [*product(["delete", "truncate"], sorted(REPLACED | {"obsolete segment"}))][
+        :: sized(1, small=3)
+    ],
+)
 def test_member_that_dies_before_its_repair_starts_only_with_all_data(
     cluster, kind, action
 ):
@@ -113,6 +120,7 @@ def test_member_that_dies_before_its_repair_starts_only_with_all_data(
     cluster.assert_has_every_write(member if has_all_data else cluster.leader)
 
 
+@pytest.mark.slow
 def test_snapshots_that_etcdctl_backup_renamed_are_purged(cluster):
     member = cluster.follower()
     for path in cluster.files(member, SNAP):
@@ -122,6 +130,7 @@ def test_snapshots_that_etcdctl_backup_renamed_are_purged(cluster):
     assert cluster.files(member, SNAP) == cluster.files(member, SNAP, ".snap")
 
 
+@pytest.mark.slow
 def test_leader_replaces_a_corrupt_snapshot_that_a_follower_needs(cluster, errors):
     leader, follower = cluster.leader, cluster.follower()
     follower.kill()
@@ -137,7 +146,7 @@ def test_leader_replaces_a_corrupt_snapshot_that_a_follower_needs(cluster, error
     assert leader.is_leader
 
 
-@pytest.mark.parametrize("is_received", [False, True])
+@pytest.mark.parametrize("is_received", [False, True][:: sized(1, small=2)])
 def test_snapshot_is_written_again_if_its_temporary_file_is_deleted(
     cluster, errors, is_received
 ):

@@ -12,6 +12,7 @@ from kvd.server.options.load import load
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
 from tests.server.cluster_helpers import Cluster
+from tests.support.sizes import sized
 
 OTHER_URL = "http://10.9.9.9:2380"
 
@@ -31,6 +32,7 @@ def warnings():
         ]
 
 
+@pytest.mark.slow
 def test_cluster_serves_if_all_peer_urls_are_announced_before_the_restarts(cluster):
     urls = {
         member: host.peer_url.replace(":2380", ":2390")
@@ -47,6 +49,7 @@ def test_cluster_serves_if_all_peer_urls_are_announced_before_the_restarts(clust
         cluster.assert_has_every_write(member)
 
 
+@pytest.mark.slow
 def test_restarted_member_never_dials_a_replaced_peer_url(cluster):
     moved, restarted, _ = cluster.members
     old_url = cluster.hosts[moved].peer_url
@@ -76,6 +79,7 @@ def dialed_at_start(cluster, member):
     return dialed
 
 
+@pytest.mark.slow
 def test_rejected_update_in_the_log_does_not_hide_a_peer_after_a_restart(cluster):
     moved, restarted, other = cluster.members
     cluster.reconfigure(restarted, snapshot_count=10_000)
@@ -92,6 +96,7 @@ def test_rejected_update_in_the_log_does_not_hide_a_peer_after_a_restart(cluster
     assert cluster.hosts[moved].peer_url in dialed_at_start(cluster, restarted)
 
 
+@pytest.mark.slow
 def test_member_warns_once_after_an_update_that_differs_from_its_option(
     cluster, warnings
 ):
@@ -121,7 +126,7 @@ def test_member_warns_of_a_changed_peer_url_option_without_a_quorum(cluster, war
         ([("listen-peer-urls", "http://0.0.0.0:2380")], 0),
         ([("initial-advertise-peer-urls", OTHER_URL)], 1),
         ([("initial-advertise-peer-urls", "http://localhost:2380")], 1),
-    ],
+    ][:: sized(1, small=3)],
 )
 def test_member_warns_only_of_a_peer_url_that_was_given(
     cluster, warnings, flags, count

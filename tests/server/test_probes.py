@@ -69,6 +69,7 @@ def test_member_becomes_ready_beside_a_one_way_or_stopped_member(firewall, direc
             assert not failed_checks(cluster, healthy)
 
 
+@pytest.mark.slow
 def test_supervisor_is_notified_only_once_peers_connect(firewall, monkeypatch):
     with InMemoryCluster(3) as cluster:
         cluster.advance(1)
@@ -124,6 +125,7 @@ def test_stuck_disk_fails_readyz_only_if_the_others_commit_without_it(
         assert headline.startswith("Writes are failing") != has_quorum
 
 
+@pytest.mark.slow
 def test_leaders_web_ui_reports_followers_that_cannot_reach_each_other(firewall):
     with InMemoryCluster(3) as cluster:
         enable_ui(cluster)

@@ -4,6 +4,7 @@ import pytest
 
 from kvd.errors import CorruptionError
 from kvd.testing import InMemoryCluster
+from tests.support.sizes import sized
 
 SNAP = "/data/member/snap"
 MIB = 1 << 20
@@ -35,7 +36,7 @@ def cluster():
         yield cluster
 
 
-@pytest.mark.parametrize("damage", DAMAGE)
+@pytest.mark.parametrize("damage", [*DAMAGE][:: sized(1, small=2)])
 def test_member_serves_all_data_without_its_corrupt_newest_snapshot(cluster, damage):
     (member,) = cluster.members
     disk = member._host.disk
@@ -49,7 +50,7 @@ def test_member_serves_all_data_without_its_corrupt_newest_snapshot(cluster, dam
     assert f"{newest}.damaged" in disk.list(SNAP)
 
 
-@pytest.mark.parametrize("damage", DAMAGE)
+@pytest.mark.parametrize("damage", [*DAMAGE][:: sized(1, small=3)])
 def test_member_serves_nothing_if_all_its_snapshots_are_corrupt(cluster, damage):
     """A full disk once left etcd with only empty snapshots (etcd issue 5518)."""
     (member,) = cluster.members
@@ -62,6 +63,7 @@ def test_member_serves_nothing_if_all_its_snapshots_are_corrupt(cluster, damage)
     assert member._host.parts is None
 
 
+@pytest.mark.slow
 def test_rolling_restart_onto_a_quota_below_the_live_data_fails_no_write():
     """An upgrade from 26.12.0, which ignored the disk, lowers the quota in this way."""
     with InMemoryCluster(3) as cluster:

@@ -6,6 +6,7 @@ import pytest
 
 from kvd.client.v3 import PermissionDenied
 from tests.server.cluster_helpers import Cluster
+from tests.support.sizes import sized
 
 ROOT_ROUTES = (
     ("GET", "/backup/snapshot"),
@@ -18,9 +19,17 @@ ROOT_ROUTES = (
 V2_ROOT, V3_ROOT = ("root", "v2"), ("root", "v3")
 
 
+class EmptyCluster(Cluster):
+    """A cluster without the initial keys, which take half of each test's time."""
+
+    def write(self, _count):
+        self.wait_for_leader()
+        self.settle()
+
+
 @pytest.fixture
 def cluster():
-    with Cluster() as started:
+    with EmptyCluster() as started:
         yield started
 
 
@@ -51,7 +60,7 @@ def request(cluster, member, method, path, auth=None):
         (True, True, V2_ROOT),
         (False, False, V2_ROOT),
         (False, True, V3_ROOT),
-    ],
+    ][:: sized(1, small=3)],
 )
 def test_all_administrative_routes_accept_the_same_root(
     cluster, enable_v2, has_v3_auth, root

@@ -23,6 +23,7 @@ from tests.simulator.linearizability import (
     linearizable,
     step_key,
 )
+from tests.support.sizes import random_runs
 
 
 def op(name, start, end, outcome, *, value="", key="/k", compare=None, index=0):
@@ -261,7 +262,7 @@ def _operations(draw):
     return op(name, start, end, outcome, value=value, compare=compare)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=random_runs(60), deadline=None)
 @given(st.lists(_operations(), max_size=5))
 def test_linearizability_search_agrees_with_brute_force(history):
     assert linearizable(history, "", step_key) == _brute_force(history)

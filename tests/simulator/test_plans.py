@@ -76,6 +76,7 @@ def test_share_of_one_flag_does_not_affect_the_rest_of_a_plan(monkeypatch):
     assert [plan_of(seed) for seed in range(50)] == before
 
 
+@pytest.mark.slow
 def test_members_of_an_ordinary_seed_see_their_wal_on_a_separate_disk():
     plan = plan_of(next(seeds_with(lambda plan: plan.has_wal_disk)))
     simulation = Simulation(plan)

@@ -8,6 +8,7 @@ from twisted.web.client import Agent
 from kvd.client import Limits, NoResponse, OutcomeUnknown
 from kvd.client.v2 import Client, Event, KeyNotFound, Relisted, Unauthorized
 from kvd.testing import InMemoryCluster, InMemoryMember, WaitTimeout
+from tests.support.sizes import sized
 
 
 def value(where, client, key, **options):
@@ -38,6 +39,7 @@ def test_no_leader_is_elected_without_a_quorum(cluster):
         cluster.wait_for_leader(seconds=20)
 
 
+@pytest.mark.slow
 def test_isolated_member_serves_only_stale_reads(cluster):
     cut, *others = cluster.members
     majority, alone = cluster.client(*others), cluster.client(cut)
@@ -71,6 +73,7 @@ def test_isolated_member_catches_up_after_the_partition_heals(cluster):
     assert not leader.is_leader
 
 
+@pytest.mark.slow
 def test_healing_one_isolated_member_leaves_the_other_isolated(cluster):
     first, second, _ = cluster.members
     first.isolate()
@@ -85,6 +88,7 @@ def test_healing_one_isolated_member_leaves_the_other_isolated(cluster):
     cluster.result_of(cluster.client(second).set("/a", "1"))
 
 
+@pytest.mark.slow
 def test_split_cluster_stays_available_on_the_majority_side():
     with InMemoryCluster(5) as cluster:
         leader = cluster.leader
@@ -219,7 +223,7 @@ def test_slow_disk_delays_writes_but_not_reads(member):
         member.slow_disk(-1)
 
 
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("count", [1, 3][:: sized(1, small=2)])
 def test_graceful_stop_saves_the_writes_that_a_slow_disk_was_missing(cluster, count):
     leader = cluster.wait_for_leader()
     slow = next(member for member in cluster.members if member is not leader)

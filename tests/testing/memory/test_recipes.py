@@ -27,12 +27,13 @@ from kvd.client.recipes import (
     ServiceRegistry,
 )
 from kvd.client.v3 import prefix
+from tests.support.sizes import sized
 
 
 def test_a_lock_is_kept_as_long_as_it_is_refreshed(member):
     held = member.result_of(Lock(member.v3_client(), "/lock", ttl=10).acquire())
 
-    member.advance(100)
+    member.advance(sized(100, small=30))
 
     assert held.is_held
     member.result_of(held.release())
@@ -48,6 +49,7 @@ def test_client_connections_are_not_logged(member):
     assert not [line for line in map(formatEvent, logged) if "factory" in line]
 
 
+@pytest.mark.slow
 def test_a_lock_is_lost_when_time_passes_without_a_refresh(cluster):
     first, second = cluster.members[:2]
     held = cluster.result_of(Lock(cluster.v3_client(first), "/lock", ttl=10).acquire())
@@ -70,6 +72,7 @@ def test_a_lock_is_lost_when_time_passes_without_a_refresh(cluster):
     cluster.advance(30)
 
 
+@pytest.mark.slow
 def test_new_candidate_is_elected_when_the_leader_is_partitioned(cluster):
     ours, theirs = cluster.members[:2]
     leading = cluster.result_of(
@@ -260,6 +263,7 @@ class Named(Resource):
         return self.name.encode()
 
 
+@pytest.mark.slow
 def test_service_discovery_and_balancing_work_in_memory(cluster):
     """Two web servers, a registry and a balancing agent run in virtual time."""
     reactor, near = cluster.reactor, cluster.members[0]

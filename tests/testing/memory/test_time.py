@@ -43,12 +43,12 @@ def test_key_expires_after_advancing_by_its_ttl(member):
 
 def test_advance_delivers_a_key_expiry_to_watchers_before_it_returns(cluster):
     client = cluster.client()
-    cluster.result_of(client.set("/session", "ann", ttl=30))
+    cluster.result_of(client.set("/session", "ann", ttl=3))
     watch = client.watch("/session")
     cluster.result_of(watch.start())
     changed = watch.next()
 
-    cluster.advance(30)
+    cluster.advance(3)
 
     assert cluster.result_of(changed, seconds=0).action == "expire"
 
@@ -252,8 +252,9 @@ def run_scenario(seed):
 
 
 def test_same_seed_gives_the_same_results():
-    assert run_scenario(7) == run_scenario(7)
-    assert run_scenario(7) != run_scenario(8)
+    first = run_scenario(7)
+    assert first == run_scenario(7)
+    assert first != run_scenario(8)
 
 
 @pytest.mark.parametrize("members", [0, 10])
