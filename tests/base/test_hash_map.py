@@ -6,6 +6,7 @@ import tracemalloc
 from random import Random
 
 from kvd.base.hash_map import HashMap
+from tests.support.sizes import sized
 
 
 def test_hash_map_matches_a_dict():
@@ -32,7 +33,7 @@ def test_discarded_hash_map_is_freed_in_batches():
 
 
 def test_shrunken_hash_map_releases_the_memory_of_its_shards():
-    keys = [b"%d" % number for number in range(50_000)]
+    keys = [b"%d" % number for number in range(sized(50_000, small=20_000))]
 
     def memory_of_first_keys(peak):
         tracemalloc.start()

@@ -57,7 +57,7 @@ def test_string_is_quoted_like_go(data, shown):
     assert strings.quote(data) == shown
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=random_runs(100), deadline=None)
 @given(st.text(alphabet="/.ab", max_size=20))
 def test_clean_path_matches_posixpath_normpath(path):
     path = f"/{path}"

@@ -3,6 +3,7 @@
 import gc
 import json
 import tracemalloc
+from itertools import product
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -14,6 +15,7 @@ from tests.frontend.admission.member import EVERYTHING, KIB, MIB
 from tests.fuzzer.runner import heap_bytes
 from tests.net.http2.client import Http2Client
 from tests.support.client_port import Client
+from tests.support.sizes import sized
 
 HOLDS = pb.Compare(**EVERYTHING, target="VERSION", result="GREATER")
 
@@ -36,8 +38,10 @@ def test_memory_of_a_large_request_is_released_while_its_small_response_is_unrea
     assert put.status == 0
 
 
-@pytest.mark.parametrize("serializable", [False, True])
-@pytest.mark.parametrize("method", ["Range", "Txn"])
+@pytest.mark.parametrize(
+    ("serializable", "method"),
+    [*product([False, True], ["Range", "Txn"])][:: sized(1, small=3)],
+)
 def test_burst_of_requests_cannot_make_the_server_buffer_unlimited_responses(
     start_member, method, serializable
 ):
@@ -56,6 +60,7 @@ def test_burst_of_requests_cannot_make_the_server_buffer_unlimited_responses(
     assert member.call("Range", pb.RangeRequest(key=b"a")).count == 1
 
 
+@pytest.mark.slow
 def test_unread_responses_on_many_connections_stay_within_the_memory_budget(
     start_member,
 ):
@@ -82,7 +87,8 @@ def test_transactions_with_only_comparisons_never_enter_the_raft_log(start_membe
     index = member.components.node.commit_index
     attacker = member.connect("attacker")
     calls = [
-        attacker.start("Txn", pb.TxnRequest(compare=[HOLDS] * 3)) for _ in range(200)
+        attacker.start("Txn", pb.TxnRequest(compare=[HOLDS] * 3))
+        for _ in range(sized(200, small=20))
     ]
     member.settle()
     assert all(call.response.succeeded for call in calls)
@@ -100,7 +106,7 @@ def test_put_is_not_delayed_by_a_flood_of_transactions_that_compare_key_ranges(
     txn = pb.TxnRequest(compare=[HOLDS] * 3, success=[write])
     attacker, victim = member.connect("attacker"), member.connect("victim")
     revision = member.v3.revision
-    flood = [attacker.start("Txn", txn) for _ in range(300)]
+    flood = [attacker.start("Txn", txn) for _ in range(sized(300, small=100))]
     member.iterate()
     put = victim.start("Put", pb.PutRequest(key=b"victim"))
     member.settle()

@@ -1,11 +1,14 @@
 """The requests of connections that close together are canceled gradually."""
 
+from itertools import product
+
 import pytest
 
 from kvd.store.protobuf import messages as pb
 from tests.frontend.admission.member import KIB
 from tests.support.admission import assert_nothing_is_charged
 from tests.support.client_port import Client
+from tests.support.sizes import sized
 
 pytestmark = pytest.mark.source_only("patches compiled code")
 
@@ -89,8 +92,12 @@ def test_pipelined_request_does_not_start_after_the_disconnect(start_member):
     assert b"Key not found" in other.output
 
 
-@pytest.mark.parametrize("action", ["drain", "abort", "time_out", "resume"])
-@pytest.mark.parametrize("path", WAITING_CALLS)
+@pytest.mark.parametrize(
+    ("action", "path"),
+    [*product(["drain", "abort", "time_out", "resume"], WAITING_CALLS)][
+        :: sized(1, small=3)
+    ],
+)
 def test_port_can_act_on_a_connection_that_awaits_its_cleanup(
     start_member, path, action
 ):

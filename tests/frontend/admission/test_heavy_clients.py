@@ -14,6 +14,7 @@ from kvd.config import Config
 from kvd.store.protobuf import messages as pb
 from tests.frontend.admission.member import EVERYTHING, KIB, MIB, response_of
 from tests.net.http2.client import Http2Client
+from tests.support.sizes import sized
 
 SCALE = 8
 BUDGET = Config().client_memory_bytes // SCALE
@@ -55,7 +56,7 @@ def test_concurrent_huge_list_requests_are_not_rejected_for_lack_of_memory(
     assert member.admission.events["throttled"]
 
 
-@pytest.mark.parametrize("connections", [1, 20])
+@pytest.mark.parametrize("connections", [20, 1][:: sized(1, small=2)])
 def test_concurrent_large_gets_are_not_rejected_for_lack_of_memory(
     start_member, connections
 ):
@@ -100,12 +101,16 @@ def test_gateway_renders_a_large_value_that_is_sent_in_chunks(start_member):
 
 
 def test_maximum_number_of_watchers_fits_in_the_memory_budget(start_member):
-    count = Config().watchers_max // SCALE
-    member = start_member(client_memory_bytes=BUDGET, watchers_max=count)
+    scale = sized(1, small=5)
+    count = Config().watchers_max // SCALE // scale
+    member = start_member(client_memory_bytes=BUDGET // scale, watchers_max=count)
     client = member.connect("", keeps_data=False)  # A local client may use them all.
     watch = pb.WatchCreateRequest(key=b"/registry/pods/", range_end=b"/registry/pods0")
     create = pb.WatchRequest(create_request=watch).SerializeToString()
-    calls = [client.start("Watch", *[create] * (count // 100)) for _ in range(100)]
+    streams = 100 // scale
+    calls = [
+        client.start("Watch", *[create] * (count // streams)) for _ in range(streams)
+    ]
     member.settle()
     created_bytes = sum(call.size for call in calls)
     member.call("Put", pb.PutRequest(key=b"/registry/pods/a", value=bytes(KIB)))

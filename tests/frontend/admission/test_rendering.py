@@ -3,6 +3,7 @@
 import json
 from base64 import b64decode
 
+import pytest
 from twisted.web.client import readBody
 
 from kvd.embedding.inprocess import InProcessResponse
@@ -22,6 +23,7 @@ def value_in(body):
     return b64decode(json.loads(body)["kvs"][0]["value"])
 
 
+@pytest.mark.slow
 def test_concurrent_large_gateway_responses_on_one_http2_connection_all_complete(
     start_member,
 ):

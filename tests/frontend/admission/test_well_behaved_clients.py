@@ -19,6 +19,7 @@ from tests.frontend.admission.member import (
 from tests.frontend.v3.gateway.handler_helpers import chunks
 from tests.fuzzer.runner import heap_bytes
 from tests.support.client_port import Client
+from tests.support.sizes import sized
 
 VALUE = Random(0).randbytes(MIB)
 PUT = pb.PutRequest(key=b"a/1", value=VALUE)
@@ -42,7 +43,10 @@ def test_paused_streams_share_a_large_value_and_then_all_receive_it(
         request = pb.WatchRequest(create_request=create)
     client = member.connect("client", window=20 * KIB)
     before = heap_bytes()
-    calls = [client.start(method, request, is_reading=False) for _ in range(20)]
+    calls = [
+        client.start(method, request, is_reading=False)
+        for _ in range(sized(20, small=6))
+    ]
     member.wait(2 * STALL_SECONDS)
     assert heap_bytes() - before < 4 * MIB
     for call in calls:
@@ -51,6 +55,7 @@ def test_paused_streams_share_a_large_value_and_then_all_receive_it(
     assert all(VALUE in call.data for call in calls)
 
 
+@pytest.mark.slow
 def test_paused_gateway_watches_share_an_event_and_get_it_as_one_http_chunk(
     start_member,
 ):
@@ -179,7 +184,7 @@ def test_large_headers_stay_charged_but_do_not_delay_other_requests(
 
 
 @pytest.mark.source_only("patches compiled code")
-@pytest.mark.parametrize("distance", [100, 1200])
+@pytest.mark.parametrize("distance", [1200, 100][:: sized(1, small=2)])
 def test_resumed_watch_does_not_wait_for_the_replay_of_another_client(
     start_member, monkeypatch, distance
 ):

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from kvd.frontend.v2 import key_json
 from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.store.v2.events import Event, NodeView
-from tests.support.sizes import random_runs
+from tests.support.sizes import random_runs, sized
 
 NOW = 1_700_000_000 * 10**9
 SECOND = 10**9
@@ -131,7 +131,7 @@ def test_event_json_matches_the_reference_implementation(action, node, prev):
     json.loads(key_json.event_json(event, now_ns=NOW))
 
 
-@settings(max_examples=8, deadline=None)
+@settings(max_examples=sized(8, small=4), deadline=None)
 @given(st.binary(min_size=1, max_size=9) | VALUES.filter(bool), st.integers(0, 4))
 def test_large_value_renders_correctly_at_any_chunk_boundary(part, before):
     value = b"-" * before + part * (3 * STEP_BYTES // len(part))

@@ -5,11 +5,13 @@ from __future__ import annotations
 import tracemalloc
 import weakref
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
 from kvd.net.admission.deadlines import EXPIRE_BATCH_MAX, TICK_SECONDS, Deadlines
+from tests.support.sizes import random_runs
 
 
 class Call:
@@ -30,7 +32,7 @@ def advance_clock(clock: Clock, seconds: float) -> None:
     clock.advance(max(end - clock.seconds(), 0))
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=random_runs(60), deadline=None)
 @given(
     st.lists(st.tuples(st.floats(0, 3), st.floats(0, 9000), st.booleans()), max_size=20)
 )
@@ -114,6 +116,7 @@ def test_overdue_call_is_freed_as_soon_as_it_ends(monkeypatch):
     assert reference() is None
 
 
+@pytest.mark.slow
 def test_distant_deadlines_of_ended_calls_use_no_memory_after_a_minute():
     clock = Clock()
     deadlines = Deadlines(clock)

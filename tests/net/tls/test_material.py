@@ -17,6 +17,7 @@ from kvd.net.tls.contexts import inbound_context, outbound_context
 from kvd.net.tls.material import read_material
 from kvd.net.tls.settings import TlsSettings
 from tests.net.tls.helpers import NOW, Certificates
+from tests.support.sizes import random_runs
 
 
 @pytest.fixture(scope="module")
@@ -189,7 +190,7 @@ def corrupt(data, rng):
 
 
 @pytest.mark.filterwarnings("ignore")
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(random_runs(4)))
 def test_truncated_or_corrupt_tls_files_raise_only_config_error(certificates, seed):
     # Any other exception would stop the periodic certificate reload for good.
     rng = random.Random(seed)

@@ -168,6 +168,7 @@ def test_short_ca_key_is_rejected_even_if_openssl_never_sees_the_ca(bits, is_tru
     assert bool(received) is is_trusted
 
 
+@pytest.mark.slow
 def test_client_of_a_ca_with_an_oversized_rsa_key_is_rejected():
     # Generating a key of this size would take seconds, so use two Mersenne primes.
     p, q, exponent = 2**4423 - 1, 2**4253 - 1, 65537

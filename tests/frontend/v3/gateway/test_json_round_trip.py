@@ -59,7 +59,7 @@ def messages(draw, kind, depth=0):
     return message
 
 
-@settings(max_examples=100)
+@settings(max_examples=random_runs(100))
 @given(st.sampled_from(KINDS).flatmap(messages))
 def test_any_message_survives_a_json_round_trip(message):
     text = message_json(message)

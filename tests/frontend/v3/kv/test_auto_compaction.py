@@ -140,6 +140,7 @@ def test_default_compacts_only_history_that_is_both_old_and_large():
     assert store.history_mib_after(60) == store.history_mib_after(600) == 63
 
 
+@pytest.mark.slow
 def test_default_keeps_as_much_history_as_live_data():
     store = BusyStore()
     store.write(180, keys=80)

@@ -9,6 +9,7 @@ from twisted.internet.defer import gatherResults
 from kvd.client import CompareFailed, RequestRejected, v3
 from kvd.frontend.v3.lease import sharing
 from kvd.testing import InMemoryCluster, InMemoryMember
+from tests.support.sizes import random_runs, sized
 
 DAY = 86400
 
@@ -63,7 +64,7 @@ def test_full_lease_is_not_shared_until_it_has_fewer_keys(member):
 
 def test_key_lasts_at_least_its_ttl_and_not_much_longer(member):
     random = Random(1)
-    for _ in range(40):
+    for _ in range(random_runs(40)):
         ttl = random.choice([2, 60, 300, DAY, 365 * DAY]) + random.randrange(4)
         left = seconds_left(member, put(member, "/k", ttl))
         assert ttl - 1 <= left < ttl * 1.02 + 3  # The response is rounded down.
@@ -71,7 +72,8 @@ def test_key_lasts_at_least_its_ttl_and_not_much_longer(member):
 
 
 @pytest.mark.parametrize(
-    ("earlier", "ttl"), [(46, 6), (300, 10), (130, 64), (127, 64), (63, 32)]
+    ("earlier", "ttl"),
+    [(46, 6), (300, 10), (127, 64), (130, 64), (63, 32)][:: sized(1, small=2)],
 )
 def test_restart_of_a_shared_lease_at_most_doubles_a_keys_ttl(member, earlier, ttl):
     put(member, "/earlier", earlier)
