@@ -260,6 +260,7 @@ def test_kvd_command_dispatches_to_backup(monkeypatch, capsys):
     assert "kvd backup [OPTIONS]" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_backup_module_can_be_run_with_python_dash_m():
     done = subprocess.run(
         [sys.executable, "-m", "kvd.cli.backup"], capture_output=True, check=False

@@ -413,6 +413,7 @@ def test_kvd_command_dispatches_to_restore(monkeypatch, capsys):
     assert "kvd restore [OPTIONS] [SOURCE]" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_restore_module_can_be_run_with_python_dash_m():
     done = subprocess.run(
         [sys.executable, "-m", "kvd.cli.restore", "--help"],

@@ -177,6 +177,7 @@ def test_release_source_archive_has_the_metadata_of_the_commit(clone, tmp_path):
     assert metadata.get_payload(decode=True) == (ROOT / "README.rst").read_bytes()
 
 
+@pytest.mark.slow
 def test_wheel_declares_the_licenses_of_vendored_code(wheel):
     with zipfile.ZipFile(wheel) as archive:
         text = archive.read(f"txkvd-{kvd.__version__}.dist-info/METADATA")
@@ -186,6 +187,7 @@ def test_wheel_declares_the_licenses_of_vendored_code(wheel):
     assert metadata["License-Expression"] == "MIT AND Apache-2.0"
 
 
+@pytest.mark.slow
 def test_wheel_contains_every_module_and_the_twistd_plugin(wheel):
     names = set(zipfile.ZipFile(wheel).namelist())
     ours = {
@@ -198,6 +200,7 @@ def test_wheel_contains_every_module_and_the_twistd_plugin(wheel):
     assert "twisted/plugins/kvd_plugin.py" in names
 
 
+@pytest.mark.slow
 def test_wheel_does_not_shadow_the_twisted_package(wheel):
     """Shipping ``twisted/__init__.py`` would hide Twisted itself."""
     names = zipfile.ZipFile(wheel).namelist()
@@ -207,6 +210,7 @@ def test_wheel_does_not_shadow_the_twisted_package(wheel):
     assert not any(name.startswith(("tests/", "bench/")) for name in names)
 
 
+@pytest.mark.slow
 def test_kvd_and_kvctl_are_entry_points(wheel):
     archive = zipfile.ZipFile(wheel)
     (name,) = [item for item in archive.namelist() if item.endswith("entry_points.txt")]
@@ -215,6 +219,7 @@ def test_kvd_and_kvctl_are_entry_points(wheel):
     assert "kvctl = kvd.cli.kvctl.__main__:main" in names
 
 
+@pytest.mark.slow
 def test_twistd_plugin_is_found_in_an_unpacked_wheel(wheel, tmp_path):
     """The wheel is unpacked separately from Twisted's own plugin directory."""
     zipfile.ZipFile(wheel).extractall(tmp_path)

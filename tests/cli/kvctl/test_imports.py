@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import importlib
 import subprocess
 import sys
 
 import pytest
+
+from tests.support.sizes import sized
 
 # Each of these takes about as long to import as everything a simple command needs.
 HEAVY = [
@@ -43,7 +46,7 @@ print(*(name for name in {HEAVY} if name in sys.modules))
         "--api 3 --endpoints unix:///none role list",
         "help",
         "zz",
-    ],
+    ][:: sized(1, small=3)],
 )
 def test_basic_kvctl_commands_avoid_slow_imports(line):
     done = subprocess.run(
@@ -56,14 +59,5 @@ def test_basic_kvctl_commands_avoid_slow_imports(line):
 
 
 def test_modules_on_the_list_of_slow_imports_exist_and_can_be_imported():
-    done = subprocess.run(
-        [
-            sys.executable,
-            "-c",
-            f"import importlib as i\nfor m in {HEAVY}: i.import_module(m)",
-        ],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
+    for name in HEAVY:
+        importlib.import_module(name)

@@ -1,9 +1,12 @@
 """Every wait ends even if its watch delivers nothing, while requests still work."""
 
+from itertools import product
+
 import pytest
 
 from kvd.client.recipes import Barrier, DoubleBarrier, Lock, Queue, ReadLock, Semaphore
 from tests.client.recipes.wire import is_waiting
+from tests.support.sizes import sized
 
 # Each of these starts a wait, and returns it with the function that ends it.
 
@@ -43,9 +46,12 @@ async def leave(client, other):
     return (await ours).leave(), (await theirs).leave
 
 
-@pytest.mark.parametrize("fault", ["pause", "buffer body", "refuse"])
+STARTS = [lock, read_lock, semaphore, queue, barrier, enter, leave]
+FAULTS = ["pause", "buffer body", "refuse"]
+
+
 @pytest.mark.parametrize(
-    "start", [lock, read_lock, semaphore, queue, barrier, enter, leave]
+    ("fault", "start"), [*product(FAULTS, STARTS)][:: sized(1, small=3)]
 )
 def test_wait_ends_although_its_watch_is_broken(
     member, run, client, other, wire, start, fault

@@ -20,6 +20,7 @@ from tests.client.cluster import (
     is_pending,
     result,
 )
+from tests.support.sizes import sized
 
 NO_LEADER = 500, error_body(300, "Raft Internal Error", "etcdserver: no leader")
 FAULTS = ["pause", "isolate"]
@@ -57,7 +58,7 @@ def test_reads_leave_a_member_that_has_just_failed(members, fault, step, seconds
     within(cluster, 0.2, v2.set("/k", "w"), v3.put("/k", "w"))
 
 
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", FAULTS[:: sized(1, small=2)])
 def test_idle_watches_leave_a_failed_member(members, fault):
     cluster, order = members
     clients = cluster.client(*order), cluster.v3_client(*order)
@@ -100,6 +101,7 @@ def test_election_or_short_pause_fails_no_write(members, paused, seconds):
     assert cluster.result_of(client.get("/new")).version == len(writes)
 
 
+@pytest.mark.slow
 def test_without_a_quorum_local_reads_work_and_writes_wait_for_a_leader(members):
     cluster, order = members
     v2, v3 = cluster.client(*order), cluster.v3_client(*order)

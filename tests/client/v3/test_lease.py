@@ -8,6 +8,7 @@ from kvd.client.recipes import Lock
 from kvd.client.v3 import LeaseNotFound, Put
 from tests.client.cluster import A, B, C, is_pending, result
 from tests.client.v3.gateway import PUT, kv
+from tests.support.sizes import sized
 
 TTL = 30
 
@@ -43,7 +44,7 @@ def test_put_attaches_the_key_to_its_lease(gateway):
 
 def test_lease_is_renewed_every_third_of_its_ttl(gateway):
     lease = granted(gateway)
-    for _ in range(1000):
+    for _ in range(sized(1000, small=100)):
         pending = len(gateway.requests)
         gateway.clock.advance(9.9)
         assert len(gateway.requests) == pending

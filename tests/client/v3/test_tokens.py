@@ -6,6 +6,7 @@ from kvd.client import RequestRejected
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied
 from tests.client.cluster import A, is_pending, result
 from tests.client.v3.gateway import NO_USERS, OLD_TOKEN
+from tests.support.sizes import sized
 
 USER = "ann", "secret"
 
@@ -116,9 +117,10 @@ def test_canceling_one_request_does_not_stop_others_from_getting_an_auth_token(g
 
 
 def test_thousands_of_calls_share_one_login_and_all_complete(gateway):
+    count = sized(2000, small=1100)
     client = gateway.client(auth=USER)
-    reads = [client.get("/a") for _ in range(2000)]
+    reads = [client.get("/a") for _ in range(count)]
     for request in gateway.requests:
         request.reply_with(200, {"header": {"revision": "9"}, "token": "t.1"})
     assert {result(read) for read in reads} == {None}
-    assert len(gateway.requests) == 2001
+    assert len(gateway.requests) == count + 1

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from kvd.cli.kvctl.commands.move.accounts import copy_v2_accounts, copy_v3_accounts
 from kvd.cli.kvctl.commands.move.extra_access import warn_of_extra_access
 from kvd.client.v2 import Unauthorized
+from tests.support.sizes import sized
 
 
 def test_v2_accounts_are_copied_with_a_password_reset_notice(clusters):
@@ -60,9 +63,12 @@ def enable_v2_auth(cluster):
     return cluster.side.v2.auth
 
 
-@pytest.mark.parametrize("public", [(), ("/public/*",)])
-@pytest.mark.parametrize("is_enabled_first", [False, True])
-@pytest.mark.parametrize("changes_during_move", [False, True])
+@pytest.mark.parametrize(
+    ("public", "is_enabled_first", "changes_during_move"),
+    [*product([(), ("/public/*",)], [False, True], [False, True])][
+        :: sized(1, small=3)
+    ],
+)
 def test_move_gives_guests_no_more_access_than_the_source_did(
     clusters, public, is_enabled_first, changes_during_move
 ):
