@@ -2,10 +2,11 @@
 
 import pytest
 
-from kvd.features.backup.claims import DIRECTORY
+from kvd.errors import ArchiveError
+from kvd.features.backup.claims import DIRECTORY, ArchiveClaim
 from kvd.features.backup.planner import LATEST, RecoveryTarget, plan_restore
 from tests.features.backup.planner_helpers import add_timeline, at
-from tests.features.backup.replay_helpers import SECOND
+from tests.features.backup.replay_helpers import CLAIM, SECOND
 
 
 @pytest.mark.parametrize(
@@ -65,3 +66,56 @@ def test_segment_that_a_stranger_running_kvd_2_0_uploaded_is_ignored(store, gene
     foreign = [at(it, claim=f"{generation}.00000007.b") for it in (8, 9)]
     add_timeline(store, foreign, cluster_id=2, has_base=False)
     assert [it.timeline.name for it in plan_restore(store).routes] == [own]
+
+
+def test_revision_that_occurs_before_and_after_a_handover_is_ambiguous(store):
+    add_timeline(store, [at(it) for it in range(1, 6)])
+    handover = ArchiveClaim("0002.00000002.b", CLAIM.id, 2, 6000)
+    store.put(DIRECTORY, handover.name, b"")
+    positions = [at(it + 4, index=it, claim=handover.id) for it in range(3, 8)]
+    new = add_timeline(store, positions, cluster_id=2)
+    with pytest.raises(ArchiveError, match="different histories"):
+        plan_restore(store, RecoveryTarget("revision", 4))
+    assert [route.timeline.name for route in plan_restore(store).routes] == [new]
+
+
+def test_each_timeline_that_covers_a_time_is_a_route_and_the_newest_is_first(store):
+    old, new = (add_timeline(store, [at(it) for it in range(n, 9)]) for n in (0, 4))
+    routes = plan_restore(store, RecoveryTarget("time_ns", 7 * SECOND)).routes
+    assert [route.timeline.name for route in routes] == [new, old]
+
+
+def plan_across_failovers(store, seconds, target):
+    """Plan a restore by time, from uploads that each follow a failover."""
+    positions = [
+        at(index)._replace(time_ns=second * SECOND, since_ns=0)
+        for index, second in enumerate(seconds)
+    ]
+    add_timeline(store, positions)
+    return plan_restore(store, RecoveryTarget("time_ns", target * SECOND))
+
+
+@pytest.mark.parametrize(
+    "seconds",
+    [
+        pytest.param((1000, 1010, 1020, 1030), id="in order"),
+        pytest.param((1000, 1010, 1610, 1620), id="ten minutes"),
+        pytest.param((1011, 1010, 1020, 1019), id="clocks differ by a second"),
+    ],
+)
+def test_time_during_a_failover_is_restorable_if_the_clocks_agree(store, seconds):
+    (route,) = plan_across_failovers(store, seconds, target=1015).routes
+    assert route.stop.log_index == 2
+
+
+@pytest.mark.parametrize(
+    "seconds",
+    [
+        pytest.param((1000, 1010, 1611, 1620), id="over ten minutes"),
+        pytest.param((1012, 1010, 1020, 1030), id="overlaps an earlier upload"),
+        pytest.param((1000, 1010, 1020, 1018), id="overlaps a later upload"),
+    ],
+)
+def test_time_during_a_failover_is_rejected_if_a_clock_may_be_wrong(store, seconds):
+    with pytest.raises(ArchiveError, match="does not cover"):
+        plan_across_failovers(store, seconds, target=1015)
