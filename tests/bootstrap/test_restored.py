@@ -158,6 +158,15 @@ def test_member_restored_alone_ignores_an_old_read_replica(cluster):
     assert cluster.first in cluster.run(cluster.first, seconds=5)
 
 
+def test_member_restored_alone_waits_for_a_voter_that_has_a_read_replica(cluster):
+    voter, replica, restored = cluster.hosts
+    cluster.restore(voter, is_alone=True)
+    cluster.run(voter, seconds=5)
+    cluster.add_learner(replica, read_replica=True)
+    cluster.restore(restored, is_alone=True)
+    assert cluster.run(restored, seconds=5) == [voter, replica]
+
+
 def test_no_member_joins_from_restored_members_that_are_waiting(cluster):
     cluster.restore(*cluster.others)
     cluster.run(*cluster.others, seconds=1)
