@@ -17,7 +17,7 @@ from twisted.internet.defer import (
 )
 from twisted.internet.task import deferLater
 
-from kvd.client import LockLost
+from kvd.client import Closed, LockLost
 from kvd.client.recipes import ClaimLost, Election, Lock, Queue
 from tests.client.recipes.wire import FAULTS, cancel, suspend
 
@@ -110,6 +110,37 @@ def test_block_is_not_entered_after_a_loss_or_a_release(member, run, lock, store
         run(enter(lost))
 
 
+def test_two_blocks_cannot_share_one_acquisition(run, lock):
+    async def enter_twice():
+        async with await lock.acquire() as held, held:
+            pytest.fail("the block ran")
+
+    with pytest.raises(RuntimeError, match="acquire it again"):
+        run(enter_twice())
+
+
+def test_block_is_not_entered_after_a_pause_that_outlasted_the_ttl(
+    run, client, lock, monkeypatch
+):
+    async def enter_late():
+        held = await lock.acquire()
+        suspend(monkeypatch, client, 28)
+        async with held:
+            pytest.fail("the block ran")
+
+    with pytest.raises(LockLost, match="could not be renewed"):
+        run(enter_late())
+
+
+def test_block_reports_a_pause_that_outlasted_the_ttl(run, client, lock, monkeypatch):
+    async def leave_late():
+        async with lock:
+            suspend(monkeypatch, client, 28)
+
+    with pytest.raises(LockLost, match="could not be renewed"):
+        run(leave_late())
+
+
 @pytest.mark.parametrize("has_rival", [True, False])
 def test_done_alone_reports_whether_a_lost_claim_mattered(
     run, client, other, losses, has_rival
@@ -180,6 +211,40 @@ def test_canceled_lead_does_not_succeed_if_its_work_awaits_the_loss(
         run(leading)
 
 
+def test_lead_does_not_succeed_if_closing_the_client_ends_its_work(member, run, client):
+    leading = Election(client, "/elect").lead("ann", lambda held: held.when_lost())
+    member.settle()
+    client.close()
+    with pytest.raises(Closed):
+        run(leading)
+
+
+def test_leader_that_resigns_during_its_work_campaigns_again(member, run, client):
+    terms = []
+
+    async def work(held):
+        terms.append(held)
+        if len(terms) == 1:
+            await Deferred()
+        return len(terms)
+
+    leading = Election(client, "/elect").lead("ann", work)
+    member.settle()
+    terms[0].release()
+    assert run(leading) == 2
+
+
+def test_work_that_raises_a_cancellation_as_the_leader_is_not_repeated(run, client):
+    errors = [CancelledError()]
+
+    async def work(_):
+        if errors:
+            raise errors.pop()
+
+    with pytest.raises(CancelledError):
+        run(Election(client, "/elect").lead("ann", work))
+
+
 def test_renewal_does_not_take_a_slow_done_for_a_loss(
     member, run, client, wire, losses
 ):
@@ -219,6 +284,31 @@ def test_function_that_swallows_a_loss_and_its_cancellation_does_not_succeed(
     calling.cancel()
     with pytest.raises(CancelledError):
         run(calling)
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["canceled", "lost"])
+def test_failed_cleanup_of_an_interrupted_function_reaches_the_caller(
+    member, run, lock, store, is_lost
+):
+    error = OSError("the rollback failed")
+
+    @lock
+    async def sell():
+        try:
+            await Deferred()
+        finally:
+            raise error
+
+    selling = sell()
+    member.settle()
+    if is_lost:
+        store.revoke(*store.leases())
+        member.advance(11)
+    else:
+        selling.cancel()
+    with pytest.raises(LockLost if is_lost else OSError) as caught:
+        run(selling)
+    assert (caught.value.__cause__ if is_lost else caught.value) is error
 
 
 def test_error_of_a_deposed_leader_is_logged(run, client, log_lines):
