@@ -117,6 +117,16 @@ def test_tombstone_at_the_compacted_revision_of_a_snapshot_is_not_lost(level, po
     assert member.prove(PREFIX, 5)
 
 
+def test_partly_collected_deletion_at_the_start_revision_is_not_recovered(member):
+    member.put(b"a1", b"a2", b"a3")
+    member.delete(*PREFIX)
+    member.age()
+    assert member.v3.has_garbage
+    while member.v3.has_garbage:
+        member.v3.collect_garbage(1)
+        assert member.prove(PREFIX, 3) is None
+
+
 def test_only_an_existing_key_is_proved_idle_during_a_rolling_upgrade():
     member = Member(RESUMABLE_RANGE_WATCHES - 1)
     member.put(b"a")

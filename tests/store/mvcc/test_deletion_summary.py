@@ -43,6 +43,15 @@ def test_range_includes_a_deletion_at_its_start_but_not_at_its_end():
     assert not summary.may_have_deleted((b"b\0", None), 2)
 
 
+def test_key_has_one_span_with_the_revision_of_its_last_deletion():
+    summary = summary_of([b"key"])
+    size_bytes = len(summary.encode())
+    summary.add(b"key", 9)
+    summary.add(b"key", 5)
+    assert summary.may_have_deleted(interval(b"key", b""), 9)
+    assert len(summary.encode()) == size_bytes
+
+
 def test_anything_may_have_been_deleted_before_the_summary_began():
     summary = DeletionSummary.decode(DeletionSummary(unknown_until=5).encode())
     assert summary.may_have_deleted(EVERYTHING, 5)
