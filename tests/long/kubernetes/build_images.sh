@@ -50,7 +50,8 @@ build_release() {
     IMAGE_NATIVE=no build "kvd-$1" "$out/$1"
 }
 mapfile -t releases < <(sed -n '/^2\.0\.0 /,$p' tests/support/releases.txt)
-[ "${UPGRADE_FROM:-}" != previous ] || releases=("${releases[-1]}")
+# Another test needs the first of these, which the chart must reject.
+[ "${UPGRADE_FROM:-}" != previous ] || releases=("${releases[0]}" "${releases[-1]}")
 for release in "${releases[@]}"; do
     read -r version commit _ <<< "$release"
     build_release "$version" "$commit"
