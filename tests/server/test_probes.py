@@ -98,6 +98,7 @@ def ui_headline(cluster, member):
 
 
 @pytest.mark.slow
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize("is_idle", [False, True])
 @pytest.mark.parametrize(("size", "stuck"), [(3, 1), (3, 2), (3, 3), (1, 1)])
 def test_stuck_disk_fails_readyz_only_if_the_others_commit_without_it(

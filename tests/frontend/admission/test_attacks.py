@@ -148,7 +148,16 @@ def test_stalled_request_is_overtaken_even_if_small_calls_make_progress(start_me
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("ending", ["lost", "canceled", "timed out", "shed", "drained"])
+@pytest.mark.parametrize(
+    "ending",
+    [
+        "lost",
+        "canceled",
+        "timed out",
+        pytest.param("shed", marks=pytest.mark.source_only("patches compiled code")),
+        "drained",
+    ],
+)
 @pytest.mark.parametrize("iterations", [1, 3, 30])
 def test_all_reserved_memory_is_released_no_matter_how_requests_end(
     start_member, ending, iterations
