@@ -146,6 +146,8 @@ def earlier_package(earlier_release, newcomer):
             Line(f"mkdir {source} && git archive {commit} | tar -x -C {source}"),
             Line(f"cd {source} && make .venv/server.stamp", "...\n"),
             Line(".venv/bin/python -m pip wheel -q --no-deps -w wheel .", "...\n"),
+            # Compression would take more than a minute.
+            Line("sed -i s/-Zxz/-Znone/ tools/debian.sh"),
             Line("bash tools/debian.sh .venv/bin/python wheel/*.whl", "...\n"),
         ]
     )
