@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import signal
 import subprocess
 
@@ -166,10 +167,9 @@ def test_make_test_target_runs_linters_type_checks_and_all_test_suites():
         command = ["make", "--dry-run", *targets]
         return subprocess.check_output(command, cwd=ROOT, text=True)
 
-    commands = plan(
-        *re.search(r"checks.py .* --jobs=\d+ (.*)", plan("test"))[1].split()
-    )
-    for stage in ("ruff", "mypy", "lint-imports", "tests/integration"):
+    checks = shlex.split(re.search(r"checks.py .* --jobs=\d+ (.*)", plan("test"))[1])
+    commands = "".join(plan(*check.split()) for check in checks)
+    for stage in ("ruff", "mypy", "lint-imports", "tests/integration", "simulator"):
         assert stage in commands
     assert "--fail-under=100" in plan("all-stages", "ALL=yes")
 
