@@ -317,8 +317,9 @@ if os.environ["POD_NAME"] == "kvd-0":
         "extraVolumeMounts[0].name=slow,extraVolumeMounts[0].mountPath=/slow,"
         "service.type=NodePort"
     )
+    # The sleep must not count against the timeout of the rollout.
+    release.wait_for_log("kvd-0", "slept")
     release.settle(3)
-    assert "slept" in release.log("kvd-0")
     assert_no_restarts(release)
     (port,) = release.api.get(f"{release.path}/services/kvd")["spec"]["ports"]
     run("curl", "--fail", f"http://{ADDRESS}:{port['nodePort']}/readyz")
