@@ -26,6 +26,8 @@ RESULTS = Path("tests/long/results")
 LOGS = Path("build/release-checks")
 # The resources of which there is only one.
 PORTS = "the loopback ports"
+# The pods of make kubernetes have priority, and starve tests that depend on timing.
+TIMELY_CPU = "CPU time without delay"
 PACKAGES = "the release's files in dist"
 # The variables that select tests or scale them down.
 NARROWING_VARIABLES = (
@@ -97,7 +99,7 @@ CHECKS = (
         "kubernetes BUILD=native ELECTION_TIMEOUT=5000",
         KUBERNETES,
         "UPGRADE_FROM=previous",
-        resources=(),
+        resources=(TIMELY_CPU,),
     ),
     Check(
         "upgrade BUILD=native",
@@ -119,11 +121,6 @@ CHECKS = (
         "ITEMS=10000",
     ),
     Check(
-        "stable-leader BUILD=native",
-        (*COMMON, "tests/long/stable_leader.py", "bench/*"),
-    ),
-    Check("soak BUILD=native", (*COMMON, "bench/*"), "MINUTES=10"),
-    Check(
         "lock-contention BUILD=native",
         (*INTEGRATION_HELPERS, "tests/integration/contention/*"),
     ),
@@ -132,10 +129,17 @@ CHECKS = (
         (*INTEGRATION_HELPERS, "tests/integration/kvctl/test_move.py"),
     ),
     Check("life BUILD=native", (*COMMON, "tests/long/life/*", "docs/operations/*")),
+    Check(
+        "stable-leader BUILD=native",
+        (*COMMON, "tests/long/stable_leader.py", "bench/*"),
+        resources=(PORTS, TIMELY_CPU),
+    ),
+    Check("soak BUILD=native", (*COMMON, "bench/*"), "MINUTES=10"),
     # These two run every integration test on the native build.
     Check(
         "delays BUILD=native SEED={seed}",
         (*INTEGRATION, "tests/long/delays/*"),
+        resources=(PORTS, TIMELY_CPU),
     ),
     Check("not-delayed BUILD=native", INTEGRATION),
     Check(
