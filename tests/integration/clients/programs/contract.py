@@ -23,6 +23,8 @@ from kvd.client.v3 import prefix
 TTL = 18  # The first renewal, which notices a loss, comes after a third of this.
 STEP_SECONDS = 0.5
 STEPS_MAX = 60
+# With all cases at once, a busy machine can fall more than a TTL behind.
+CONCURRENT_CASES = 24
 
 FORMS = {
     "lock": ("block", "decorator", "explicit"),
@@ -340,12 +342,17 @@ async def main(flavor):
     threading.Thread(target=server.serve_forever, daemon=True).start()
     client = flavor.client()
 
-    async def check(number, event, *combination):
-        await flavor.sleep(number * 0.02)
-        return await event(flavor, client, server.server_port, *combination).check()
+    all_cases = [*cases()]
 
-    checks = [partial(check, number, *case) for number, case in enumerate(cases())]
-    for line in itertools.chain(*await flavor.gather(*checks)):
+    async def check_share(first):
+        lines = []
+        for event, *combination in all_cases[first::CONCURRENT_CASES]:
+            case = event(flavor, client, server.server_port, *combination)
+            lines += await case.check()
+        return lines
+
+    shares = [partial(check_share, first) for first in range(CONCURRENT_CASES)]
+    for line in itertools.chain(*await flavor.gather(*shares)):
         print(line)
     for words, observe in DIFFERENCES.items():
         found = await observe(flavor, client, f"/contract/{secrets.token_hex(8)}")
