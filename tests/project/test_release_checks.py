@@ -17,7 +17,7 @@ tools native-loads:
 \t@true
 server manual install:
 \t@echo $@$(MINUTES) >> runs; echo 'the reason'; test ! -e broken-$@
-\t@test ! -e edit-$@ || echo edited >> docs/page.rst
+\t@test ! -e edit-$@ || echo edited >> docs/page.txt
 build:
 \t@echo $@ >> runs; mkdir -p dist/1.0; echo $$$$ > dist/1.0/package
 \t@cd dist/1.0; sha256sum package > SHA256SUMS
@@ -72,7 +72,7 @@ def test_resumed_run_repeats_only_the_check_that_failed(run, capsys):
 
 def test_resumed_run_repeats_each_check_that_a_later_commit_can_affect(run):
     run()
-    commit("docs/page.rst", "new")
+    commit("docs/page.txt", "new")
     assert run() == (0, {"manual", "build", "install"})
     commit("kvd/module.py", "new")
     assert run() == (0, {"server1", "build", "install"})
@@ -106,7 +106,7 @@ def test_repeated_check_that_fails_loses_its_earlier_pass(run):
 
 @pytest.mark.parametrize("editor", ["manual", "install"])
 def test_check_does_not_count_if_its_inputs_change_during_the_run(run, editor):
-    commit("docs/page.rst", "text")
+    commit("docs/page.txt", "text")
     Path(f"edit-{editor}").touch()
     assert run("--jobs=1") == (1, ALL)
     Path(f"edit-{editor}").unlink()
