@@ -210,6 +210,7 @@ def test_no_request_blocks_the_reactor_for_long_however_it_is_structured(path):
             assert lines < ITERATION_MAX_LINES, f"JSON: {str(shape)[:200]}"
 
 
+@pytest.mark.source_only("counts lines of Python")
 @pytest.mark.parametrize("operation", [b"", b"\x22\x02\x12\x00"])
 def test_audit_examines_a_bounded_part_of_a_rejected_transaction(tmp_path, operation):
     def reject(_caller, _request):

@@ -167,6 +167,7 @@ def split_into_transactions(operations):
     return [inner(operations[at : at + 44]) for at in range(0, len(operations), 44)]
 
 
+@pytest.mark.source_only("counts lines of Python")
 @pytest.mark.parametrize(
     "operations",
     [
