@@ -360,13 +360,7 @@ def main(
             release.show_failure(preparation)
             return 1
 
-    width, failed = max(map(len, selected)), []
-    for command, result in release.run_all(selected, options.jobs, release.must_follow):
-        print(format_row(command, result, width), flush=True)
-        if not result.has_passed:
-            failed.append(command)
-    for command in failed:
-        release.show_failure(command)
+    release.run_and_report(selected, options.jobs)
     print(f"\nThe results, with the commit on which each check ran (see {RESULTS}):")
     if not print_table(release):
         return 1
