@@ -29,9 +29,10 @@ PORTS = "the loopback ports"
 # The pods of make kubernetes have priority, and starve tests that depend on timing.
 TIMELY_CPU = "CPU time without delay"
 PACKAGES = "the release's files in dist"
-# The variables that select tests or scale them down.
+# Patterns for the variables that select tests, scale them down or change their subject.
+# MAKEFLAGS holds those of make's command line, which would override the Makefile's.
 NARROWING_VARIABLES = (
-    *("ONLY", "PYTEST_ADDOPTS", "TEST_SIZE", "UPGRADE_FROM"),
+    *("*MAKEFLAGS", "TEST_*", "ONLY", "PYTEST_ADDOPTS", "UPGRADE_FROM", "VERSIONS"),
     *("ITEMS", "MEMORY_MIB", "MINUTES", "QUOTAS"),
 )
 
@@ -370,10 +371,10 @@ def main(
 
 def prepare_environment(environment: MutableMapping[str, str]) -> None:
     """Set the variables with which all checks run."""
-    # A check that the caller has narrowed must not count as passed. MAKEFLAGS holds
-    # the variables of make's command line, which would also override the Makefile's.
-    for name in ("MAKEFLAGS", *NARROWING_VARIABLES):
-        environment.pop(name, None)
+    # A check that the caller has narrowed must not count as passed.
+    for name in list(environment):
+        if any(fnmatch(name, pattern) for pattern in NARROWING_VARIABLES):
+            del environment[name]
     # As in CI, a skipped test fails, but the native build is optimized.
     environment.update(CI="true", KVD_OPTIMIZE="2")
 

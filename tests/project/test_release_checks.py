@@ -139,7 +139,8 @@ def test_unknown_check_is_rejected_with_the_known_ones(run):
 
 def test_checks_forbid_skips_and_ignore_variables_that_would_narrow_them():
     environment = {"MAKEFLAGS": " -- CI=false", "CI": "false", "PYTHON": "python3.13"}
-    environment |= {"ONLY": "delays", "MINUTES": "5"}
+    environment |= {"ONLY": "delays", "MINUTES": "5", "VERSIONS": "other.txt"}
+    environment |= {"TEST_INTEGRATION_SUBJECT": "etcd", "GNUMAKEFLAGS": "SEEDS=1"}
     release_checks.prepare_environment(environment)
     assert environment == {"CI": "true", "KVD_OPTIMIZE": "2", "PYTHON": "python3.13"}
 
