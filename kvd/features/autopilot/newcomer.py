@@ -125,9 +125,16 @@ class NewMemberStartup:
         return config.read_replica or config.initial_cluster_state == "existing"
 
     def may_bootstrap(self, survey: SurveyResult) -> bool:
-        """Return whether there is neither a cluster to join nor a backup to restore."""
+        """
+        Return whether this process could become an initial member of an empty cluster.
+
+        It cannot if there is a cluster to join or a backup to restore, or if its own
+        options rule that out.
+        """
         has_data = any(report.has_data for report in (self.report, *survey.reports))
-        return not (has_data or self._only_joins or self._config.restore_from)
+        return self._is_in_initial_cluster(self.report.record) and not (
+            has_data or self._only_joins or self._config.restore_from
+        )
 
     async def _store_bootstrap_list(self, initial_members: InitialMembers) -> None:
         if initial_members != self.report.initial_members:
