@@ -135,7 +135,25 @@ def test_member_restored_alone_waits_for_peers_with_data(cluster, peers, is_forc
     else:
         for host in cluster.others:
             host.kill()
-    assert first in cluster.run(seconds=5)
+        first.kill()
+    assert first in cluster.run(first, seconds=5)
+
+
+@pytest.mark.parametrize("silence", ["restart", "partition"])
+def test_silence_does_not_release_a_member_that_has_seen_another_cluster(
+    cluster, silence
+):
+    serving, waiting, _ = cluster.hosts
+    cluster.restore(serving, waiting, is_alone=True)
+    assert cluster.run(serving, seconds=5) == [serving]
+    assert cluster.run(waiting, seconds=2) == [serving]
+    if silence == "restart":
+        serving.kill()
+    else:
+        cluster.members[0].isolate()
+    assert waiting not in cluster.run(seconds=30)
+    cluster.heal()
+    assert cluster.run(serving, seconds=5) == [serving]
 
 
 @pytest.mark.slow
