@@ -40,6 +40,10 @@ _CONFIG_CHANGE_ENTRY: Final = 1
 _RESTORE_TERM: Final = 1
 
 
+class _UsedByEtcd(Exception):
+    """etcd has run on the directory, or is running."""
+
+
 def read_restored_cluster(disk: Disk, data: DataDir) -> NewCluster:
     """
     Return the cluster for which etcd's tools have restored a directory.
@@ -59,10 +63,16 @@ def read_restored_cluster(disk: Disk, data: DataDir) -> NewCluster:
         raise etcd_data_error(database)
     try:
         cluster = _decode_cluster(disk.read(segments[0], 0, _READ_BYTES))
-        is_unused = _applied_index(database) <= len(cluster.members)
+        applied_index = _applied_index(database)
+    except _UsedByEtcd:
+        raise etcd_data_error(database) from None
     except (pb.DecodeError, LookupError, TypeError, ValueError, StorageError):
-        is_unused = False
-    if not is_unused:
+        raise etcd_data_error(
+            database,
+            "Its files are incomplete or corrupt. If you have just restored it, move "
+            "it aside, and repeat that command with enough free disk space. ",
+        ) from None
+    if applied_index > len(cluster.members):
         raise etcd_data_error(database)
     return cluster
 
@@ -83,17 +93,18 @@ def _decode_cluster(wal: bytes) -> NewCluster:
     """
     Read the members from a WAL. After etcd 3.4, the database lists the old ones.
 
-    :raises ValueError: no restore wrote the WAL, or an election has followed.
+    :raises _UsedByEtcd: etcd created the WAL, or has held an election since.
+    :raises ValueError: the WAL is incomplete.
     """
     records = _split_records(wal)
     (owner,) = map(pb.EtcdWalMetadata.FromString, records[_METADATA_RECORD])
     states = map(pb.EtcdWalHardState.FromString, records[_HARD_STATE_RECORD])
-    if {state.term for state in states} != {_RESTORE_TERM}:
-        raise ValueError("the member has left its first term")
+    if max(state.term for state in states) != _RESTORE_TERM:
+        raise _UsedByEtcd
     names, members = {}, {}
     for entry in map(pb.EtcdWalEntry.FromString, records[_ENTRY_RECORD]):
         if (entry.type, entry.term) != (_CONFIG_CHANGE_ENTRY, _RESTORE_TERM):
-            raise ValueError("a leader has written an entry")
+            raise _UsedByEtcd
         change = pb.EtcdWalConfigChange.FromString(entry.data)
         member = json.loads(change.context)
         names[change.member_id] = member["name"]
@@ -122,13 +133,14 @@ def _applied_index(database: str) -> int:
     """
     Return a database's last Raft index, which shows if etcd ran with another WAL.
 
-    :raises StorageError: the database is corrupt, or etcd is running.
+    :raises _UsedByEtcd: etcd is running.
+    :raises StorageError: the database is corrupt.
     """
     with open(database, "rb") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise StorageError("etcd is running") from None
+            raise _UsedByEtcd from None
         with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as pages:
             meta = dict(BoltReader(pages).items(b"meta"))
     return int.from_bytes(meta.get(b"consistent_index", b""), "big")
