@@ -6,6 +6,7 @@ from kvd.bootstrap.sole_member import listening_seconds
 from kvd.config import Config
 from kvd.errors import ConfigError, ExpectedByPeer, PeerError
 from kvd.net.listeners.listeners import endpoint
+from kvd.replica.history import HistoryCheck
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.transport.commands import ConnectionPurpose
 from kvd.replica.transport.outbound_connection import Dialer
@@ -168,6 +169,7 @@ def accuse(cluster, identity):
         clock=cluster.reactor,
         settings=PeerSettings(),
         identity=PeerIdentity(666, identity.cluster_id, 666),
+        histories=HistoryCheck(clock=cluster.reactor, member_id=666),
         directory_id_of=lambda _: 667,
     )
     hello = dialer.dial(

@@ -21,7 +21,13 @@ from collections.abc import Iterable, Iterator, Sequence
 import attrs
 from twisted.logger import globalLogBeginner
 
-from tests.simulator.faults import FAILOVER_FAULTS, FORCED, NAMES, STALL_FAULTS
+from tests.simulator.faults import (
+    FAILOVER_FAULTS,
+    FORCED,
+    GOING_BACK,
+    NAMES,
+    STALL_FAULTS,
+)
 from tests.simulator.simulation import Report, plan_of, simulate
 from tests.simulator.triggers import TRIGGERS
 
@@ -29,6 +35,8 @@ COUNTED = (
     *(name for name in NAMES if name not in {"reconfigure", "crash_soon", "stop"}),
     *TRIGGERS,
     *FORCED,
+    GOING_BACK,
+    "survivor_returned",
     *FAILOVER_FAULTS,
     *STALL_FAULTS,
     "applied_entries_lost",

@@ -462,9 +462,15 @@ class Nemesis:
     def fault_restore_everywhere(self) -> Undo | None:
         return no_undo if self.operator.restore_everywhere() else None
 
+    def fault_restore_majority(self) -> Undo | None:
+        return no_undo if self.operator.restore_majority() else None
+
 
 FORCED = ("force_survivor", "force_by_mistake", "force_backup", "restore_everywhere")
 """The faults that create a second cluster, which occur at most once per simulation."""
+
+GOING_BACK = "restore_majority"
+"""The fault that forks a cluster without a revision bump. It replaces ``FORCED``."""
 
 FAILOVER_FAULTS = ("false_alarm", "late_forwards")
 """Faults that a third of the seeds have in addition to those that they draw."""
@@ -476,7 +482,8 @@ NAMES = tuple(
     name.removeprefix("fault_")
     for name in vars(Nemesis)
     if name.startswith("fault_")
-    and name.removeprefix("fault_") not in {*FORCED, *FAILOVER_FAULTS, *STALL_FAULTS}
+    and name.removeprefix("fault_")
+    not in {*FORCED, GOING_BACK, *FAILOVER_FAULTS, *STALL_FAULTS}
 )
 
 SINGLE_MEMBER_FAULTS = tuple(

@@ -16,6 +16,7 @@ from kvd.raft.messages import (
     RaftRole,
     SnapshotMeta,
 )
+from kvd.store.membership.history import History
 
 BOOTSTRAP_TERM = 1
 CONFIGURATIONS_KEPT = 4
@@ -196,6 +197,7 @@ class Invariants:
         self._committed: dict[int, int] = {}
         self._commit_moments: list[tuple[int, int]] = [(0, 0)]  # index, leader's term
         self._run_states: dict[int, _RunState] = {}
+        self._histories: dict[int, History] = {}
 
     def branch(self, member_id: int, *, backup: bool = False) -> Invariants:
         """
@@ -324,6 +326,17 @@ class Invariants:
         if role is RaftRole.LEADER and not seen.leads:
             seen.leads = True
             self._check_new_leader(member_id, term, term_at)
+
+    def check_history(self, member_id: int, history: History) -> None:
+        """Check a member's marks against the last ones of each member, and its own."""
+        if history != self._histories.get(member_id):
+            for other_id, other in self._histories.items():
+                if history.differs_from(other):
+                    raise Violated(
+                        f"false verdict: {member_id} has {history}, and {other_id} has "
+                        f"{other}"
+                    )
+            self._histories[member_id] = history
 
     def _check_new_leader(
         self, member_id: int, term: int, term_at: Callable[[int], int]

@@ -60,6 +60,7 @@ class DialingTransport(SimulatedTransport):
                 target is not None
                 and not target.addresses.isdisjoint(known.urls)
                 and self._works_both_ways(peer)
+                and not target.has_other_history(self.owner.hello_for(peer))
             ):
                 if rejection := target.rejection_reason(self._member_id):
                     self.owner.events.removal_reported(peer, rejection)

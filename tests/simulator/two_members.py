@@ -84,6 +84,9 @@ class FakeMember:
     def replaced_disk_reason(self, hello):
         return ""
 
+    def has_other_history(self, hello):
+        return False
+
     def hello_for(self, member_id):
         return self.member_id
 

@@ -58,12 +58,15 @@ class MembershipPolicy:
     :ivar members: the members, including the leader, which must run autopilot.
     :ivar silent_seconds: how long each unresponsive member has been so, by ID.
     :ivar dead_seconds: the silence after which a learner is removed, or 0 for never.
+    :ivar differing: the IDs of the members that are running with another history. They
+        count as unresponsive, but only an operator may remove them.
     """
 
     members: Sequence[MemberRecord]
     silent_seconds: Mapping[int, float]
     election_seconds: float
     dead_seconds: float
+    differing: frozenset[int] = frozenset()
 
     @property
     def cluster_size(self) -> int:
@@ -185,6 +188,12 @@ class MembershipPolicy:
         """
         action = "removing" if kind is ConfigChangeKind.REMOVE else "demoting"
         reason = f"{action} {describe_member(record)} because {why}"
+        if kind is ConfigChangeKind.REMOVE and record.member_id in self.differing:
+            return MembershipDecision(
+                f"not removing {describe_member(record)}, which is running with "
+                "another history "
+                "(docs/operations/disaster-recovery.rst, Disk snapshots)"
+            )
         rest = [voter for voter in self._voters if voter is not record]
         if sum(not self._is_unresponsive(voter) for voter in rest) < majority(
             len(rest)

@@ -1,5 +1,6 @@
 """The membership changes that autopilot's leader chooses."""
 
+import attrs
 import pytest
 
 from kvd.features.autopilot.policy import MembershipPolicy
@@ -41,6 +42,13 @@ def test_autopilot_ignores_the_target_cluster_size_set_on_a_permanent_learner():
     assert (
         policy(*THREE, member(4, 5, learner=True, stays_learner=True)).cluster_size == 3
     )
+
+
+@pytest.mark.parametrize("applicants", [[], [attrs.evolve(member(4), member_id=5)]])
+def test_member_with_another_history_is_neither_replaced_nor_removed(applicants):
+    dead = policy(*THREE, member(4, learner=True), silent={4: 100})
+    assert ("REMOVE", 4) in changes(dead, *applicants)
+    assert changes(attrs.evolve(dead, differing=frozenset({4})), *applicants) == []
 
 
 def test_voter_with_the_highest_numbered_name_is_demoted_if_there_are_too_many():

@@ -23,6 +23,7 @@ from kvd.replica.transport.transport import AmpTransport
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.codec import encode_publish_request, encode_record
 from kvd.store.membership.directory_ids import DirectoryIds, InitialMembers
+from kvd.store.membership.history import History
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 
@@ -354,6 +355,7 @@ class Member:
         self.records = ()
         self.applied = 0
         self.leader = 99
+        self.history = History()
         self.events = Events()
         self._add(member_id)
         self.transport = AmpTransport(
@@ -375,6 +377,8 @@ class Member:
             cluster_info=lambda: ClusterInfo(
                 cluster_id, VERSION, self.records, self.applied, FEATURE_LEVEL
             ),
+            history=lambda: self.history,
+            name_of=self._cluster.name_of,
             settings=settings or PeerSettings(),
         )
         self.transport.set_event_receiver(self.events)

@@ -10,6 +10,7 @@ from twisted.internet.task import Clock
 from twisted.internet.tcp import Client
 
 from kvd.net.tls.settings import TlsSettings
+from kvd.replica.history import HistoryCheck
 from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX, ConnectionPurpose
 from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.message_stream import encode_batch_box
@@ -52,7 +53,10 @@ def connection(reactor, sockets):
     transport.socket, _ = sockets
     transport.connected = True
     made = MessageConnection(
-        clock=None, settings=PeerSettings(), identity=PeerIdentity(1, 2, 3)
+        clock=None,
+        settings=PeerSettings(),
+        histories=None,
+        identity=PeerIdentity(1, 2, 3),
     )
     made.transport = transport
     return made
@@ -123,6 +127,7 @@ def test_kernel_queues_little_data_in_front_of_a_heartbeat(connection, has_tls):
         clock=Clock(),
         settings=PeerSettings(),
         identity=PeerIdentity(1, 2, 3),
+        histories=HistoryCheck(clock=Clock(), member_id=1),
         expected=4,
         expected_directory_id=0,
         purpose=ConnectionPurpose.MESSAGES,

@@ -17,6 +17,7 @@ import kvd
 from kvd.errors import PeerError
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import AppendEntries, Heartbeat
+from kvd.replica.history import HistoryCheck
 from kvd.replica.transport.box_connection import AmpPeerConnection
 from kvd.replica.transport.commands import Hello, UInt64
 from kvd.replica.transport.inbound_connection import InboundConnection
@@ -385,7 +386,11 @@ def test_fast_parser_for_message_batches_matches_twisteds_amp_parser(boxes, chan
                 receive_boxes = AmpPeerConnection.receive_boxes
 
         connection = Connection(
-            clock=Clock(), settings=PeerSettings(), identity=None, listener=None
+            clock=Clock(),
+            settings=PeerSettings(),
+            identity=None,
+            histories=HistoryCheck(clock=Clock(), member_id=1),
+            listener=None,
         )
         seen = []
         connection.transport = StringTransport()

@@ -208,6 +208,7 @@ def test_connecting_member_checks_the_identity_of_the_accepting_member(log_lines
                 clock=cluster.clock,
                 settings=PeerSettings(),
                 identity=reception.identity,
+                histories=transport.histories,
                 listener=reception,
             )
 

@@ -1,0 +1,71 @@
+"""Autopilot neither removes nor empties a member whose history differs."""
+
+import copy
+
+import pytest
+
+from tests.simulator.autopilot.cluster import AutopilotCluster
+
+DEAD_SECONDS = 20
+
+
+def switch_off(machine):
+    machine.is_enabled = False
+    machine.kill()
+
+
+def forked_cluster():
+    """Return a cluster whose majority went back, and its survivor, which is off."""
+    cluster = AutopilotCluster(dead_member_timeout=DEAD_SECONDS * 1000)
+    *restored, survivor = cluster.start(3)
+    assert cluster.settle()
+    volumes = [copy.deepcopy(machine.disk) for machine in restored]
+    cluster.run(10)
+    switch_off(survivor)
+    for machine, volume in zip(restored, volumes, strict=True):
+        volume.power_cut()
+        machine.attach(volume)
+    cluster.run(8)
+    cluster.newest = cluster.leader().parts.cluster
+    return cluster, survivor
+
+
+def member_names(cluster):
+    return sorted(record.name for record in cluster.leader().parts.cluster.members())
+
+
+def assert_keeps_its_data(cluster, survivor):
+    member_id = survivor.disk.member_id()
+    survivor.start()
+    cluster.run(3 * DEAD_SECONDS)
+    assert survivor.parts.identity.member_id == member_id
+    assert survivor.parts.transport.differing_members()
+    assert not survivor.disk.exists("/data/member/quarantine")
+    assert survivor.disk.copies() == []
+
+
+def test_running_survivor_loses_its_vote_to_a_standby_but_stays_a_member():
+    cluster, survivor = forked_cluster()
+    cluster.machines[3].start()
+    assert_keeps_its_data(cluster, survivor)
+    assert member_names(cluster) == ["m1", "m2", "m3", "m4"]
+    assert cluster.leader().parts.cluster.member(survivor.disk.member_id()).learner
+
+
+@pytest.mark.parametrize("knows_a_member", [True, False])
+def test_survivor_that_was_removed_while_it_was_off_keeps_its_data(knows_a_member):
+    cluster, survivor = forked_cluster()
+    cluster.machines[3].start()
+    cluster.run(2 * DEAD_SECONDS)
+    assert member_names(cluster) == ["m1", "m2", "m4"]
+    for machine in () if knows_a_member else cluster.machines[:2]:
+        machine.attach(machine.new_volume())
+        assert cluster.settle()
+    assert_keeps_its_data(cluster, survivor)
+
+
+def test_survivor_joins_again_once_the_operator_has_moved_its_data_away():
+    cluster, survivor = forked_cluster()
+    assert_keeps_its_data(cluster, survivor)
+    survivor.attach(survivor.new_volume())
+    assert cluster.settle()
