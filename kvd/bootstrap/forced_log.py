@@ -149,7 +149,7 @@ def _voter_to_remove_last(
 
 
 def revision_bump_requests(
-    cluster: ClusterMachine, body: bytes, time_ns: int
+    cluster: ClusterMachine, bodies: Sequence[bytes], time_ns: int
 ) -> list[EntryRequest]:
     """
     Return the Raft requests that bump the revisions of a single-member cluster.
@@ -173,7 +173,9 @@ def revision_bump_requests(
                 encode_feature_level_request(REVISION_BUMP),
             ),
         ]
-    return [*requests, EntryRequest(revision_bump.NAME, NO_REQUEST, time_ns, body)]
+    return requests + [
+        EntryRequest(revision_bump.NAME, NO_REQUEST, time_ns, body) for body in bodies
+    ]
 
 
 def build_committed_entries(

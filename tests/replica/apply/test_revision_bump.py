@@ -9,7 +9,9 @@ from kvd.replica.apply.applier import Applier
 from kvd.replica.apply.revision_bump import (
     MARGIN_NS,
     NAME,
+    SHARED_CEILING_OFFSET,
     encode_bump,
+    encode_bump_to_shared_ceiling,
     follow_import,
     revisions_in,
 )
@@ -121,3 +123,21 @@ def test_ceiling_follows_an_incremental_import_once_it_is_complete():
     result = follow_import(IncrementalApply(steps()), NOW, [store], machines.cluster)
     assert run_to_completion(result.steps) == "imported"
     assert machines.cluster.ceiling_offset + revisions_in(NOW) > 10**9
+
+
+@pytest.mark.parametrize(
+    ("offset", "year", "is_needed"),
+    [
+        (None, 2027, True),
+        (SHARED_CEILING_OFFSET - 1, 2027, True),
+        (SHARED_CEILING_OFFSET, 2027, False),
+        (None, 2025, False),
+    ],
+)
+def test_bump_to_the_shared_ceiling_is_needed_only_below_it(offset, year, is_needed):
+    cluster = member()[0].cluster
+    cluster.ceiling_offset = offset
+    time_ns = (year - 1970) * 31_557_600 * 10**9
+    ceiling = SHARED_CEILING_OFFSET + revisions_in(time_ns)
+    expected = encode_bump(minimum=ceiling - 1, increment=1) if is_needed else b""
+    assert encode_bump_to_shared_ceiling(time_ns, cluster) == expected
