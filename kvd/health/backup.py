@@ -14,6 +14,7 @@ LAG_SECONDS_USUAL: Final = 10.0
 LAG_SECONDS_MAX: Final = 60.0
 _LAG: Final = "kvd_backup_lag_seconds"
 _FAILING: Final = "kvd_backup_failing"
+_NOT_OWNER: Final = "kvd_backup_not_owner"
 _LAST_SUCCESS: Final = "kvd_backup_last_success_timestamp_seconds"
 
 
@@ -41,6 +42,14 @@ def _advice(observed: Observation) -> str:
 
 
 def _check_leader(leader: Observation, lag: float) -> Finding:
+    if leader.metric(_NOT_OWNER):
+        return problem(
+            "continuous backup is failing, because the archive belongs to another "
+            "cluster or to another history of this one. It may have acknowledged "
+            "writes that this cluster lacks",
+            f"{_advice(leader)} before you hand the archive over "
+            "(docs/operations/disaster-recovery.rst, Disk snapshots)",
+        )
     last, is_failing = leader.metric(_LAST_SUCCESS), leader.metric(_FAILING)
     if last:
         until = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(last))

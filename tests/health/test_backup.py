@@ -35,6 +35,15 @@ def test_backup_check_reports_a_lagging_backup_or_missing_backup_configuration(
     assert [finding.level for finding in check_backup(members)] == levels
 
 
+def test_backup_check_says_that_an_archive_of_another_history_may_have_other_writes():
+    leader = observed("leader", 0, failing=1)
+    leader.metrics["kvd_backup_not_owner", ()] = 1
+    (finding,) = check_backup([leader])
+    assert finding.level is Level.PROBLEM
+    assert "may have acknowledged writes that this cluster lacks" in finding.message
+    assert "Disk snapshots" in finding.advice
+
+
 def test_learner_needs_no_backup_url():
     members = [observed("leader", 1), observed("learner", None)]
     assert [finding.level for finding in check_backup(members)] == [Level.OK]

@@ -49,7 +49,25 @@ _SHARING_ADVICE: Final = (
 _log: Final = Logger()
 
 
-def _not_owner(reason: str, *, is_behind: bool = False) -> NotOwner:
+def _not_owner(
+    reason: str, *, is_behind: bool = False, is_copy: bool = False
+) -> NotOwner:
+    """
+    Return the error for an archive that this cluster must not write to.
+
+    :param is_behind: the archive has a higher revision than this cluster.
+    :param is_copy: its owner has this cluster's ID. This cluster may then have gone
+        back, and soon overtakes the archive's revision without having its writes.
+    """
+    if is_copy:
+        has = "has newer data" if is_behind else "may have newer data"
+        return NotOwner(
+            f"{reason}, and {has}. This cluster is not backed up. If it has lost its "
+            "data, or was started on older copies of it, stop it and run kvd restore "
+            "on the archive. Hand the archive over only if you do not need its "
+            "writes, as after force-new-cluster on an up-to-date member "
+            "(docs/operations/disaster-recovery.rst, Disk snapshots)"
+        )
     if is_behind:
         return NotOwner(
             f"{reason}, and has newer data. This cluster is not backed up. If it has "
@@ -244,7 +262,7 @@ class Tenure:
             last.revision > own.revision or last.v2_index > own.v2_index
         )
         reason = f"the archive belongs to {owner} {head.cluster_id:x}"
-        return _not_owner(reason, is_behind=is_behind)
+        return _not_owner(reason, is_behind=is_behind, is_copy=is_copy)
 
     async def _survey(self) -> _Survey:
         clock = self._source.clock

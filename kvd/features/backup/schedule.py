@@ -105,9 +105,14 @@ class UploadCursor:
 
 @attrs.define(eq=False)
 class Task:
-    """The state of a recurring task. Only its own success clears its ``error``."""
+    """
+    The state of a recurring task. Only its own success clears its ``error``.
+
+    :ivar is_not_owner: whether ``error`` says that the archive is not this cluster's.
+    """
 
     error: str = ""
+    is_not_owner: bool = False
     _due_at: float = _ALREADY_DUE
 
     def is_due(self, now: float) -> bool:

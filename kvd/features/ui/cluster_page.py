@@ -225,8 +225,8 @@ def _quorum_loss_advice(cluster: ClusterOverview) -> Iterator[Finding]:
         yield problem(
             "quorum",
             f"check {leader} first",
-            "it was the last leader, so it has every acknowledged write. Check that "
-            "its machine is running, and look for an error at the end of its log",
+            "it was the last known leader, so it probably has the newest data. Check "
+            "that its machine is running, and look for an error at the end of its log",
         )
     yield warning(
         "quorum",
