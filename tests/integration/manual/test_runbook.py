@@ -11,6 +11,8 @@ import re
 import sys
 from contextlib import ExitStack
 
+import pytest
+
 from tests.long.fresh.runbook import follow_runbook
 from tests.support.docs_runner import DocsRunner
 from tests.support.pages import ROOT, Line, steps
@@ -77,9 +79,9 @@ class LoopbackHost(DocsRunner):
         self.type([Line(f"unset ETCDCTL_ENDPOINTS; here=$PWD; {functions}")])
 
 
-def test_disaster_recovery_guide_works_with_v3_auth_enabled_and_the_v2_api_disabled(
-    tmp_path,
-):
+@pytest.fixture
+def hosts(tmp_path):
+    """Three hosts with a running cluster."""
     with ExitStack() as stack:
         hosts = []
         for number in (1, 2, 3):
@@ -92,4 +94,75 @@ def test_disaster_recovery_guide_works_with_v3_auth_enabled_and_the_v2_api_disab
             host.type([Line("systemctl start --no-block kvd")])
         for host in hosts:
             host.type([Line("systemctl start kvd")])
-        follow_runbook(*hosts, has_archive=True)
+        yield hosts
+
+
+def test_disaster_recovery_guide_works_with_v3_auth_enabled_and_the_v2_api_disabled(
+    hosts,
+):
+    follow_runbook(*hosts, has_archive=True)
+
+
+def run_on(hosts, *commands):
+    for command in commands:
+        for host in hosts:
+            host.type([Line(command)])
+
+
+def put_on(host, name, key):
+    """Write a key through one member, and add its revision to the file ``tokens``."""
+    put = f"KVCTL_ENDPOINTS=https://{name}:2379 kvctl -o json put {key} x"
+    host.type([Line(f"{put} | grep -oP 'revision\":\"?\\K\\d+' >> tokens")])
+
+
+def go_back(operator, restored, survivor):
+    """Start the hosts in ``restored``, by name, on old disks beside the survivor."""
+    hosts, name = [*restored.values()], min(restored)
+    start = "systemctl start --no-block kvd", "systemctl start kvd"
+    run_on(hosts, "systemctl stop kvd", 'cp -a "$data" night', *start)
+    for key in ("/day/1", "/day/2", "/day/3"):
+        put_on(operator, "kvd1", key)
+    run_on([survivor], "systemctl restart kvd", "systemctl stop kvd")
+    run_on(hosts, "systemctl stop kvd", 'rm -r "$data"; mv night "$data"', *start)
+    put_on(operator, name, "/restored/1")
+    run_on([survivor], start[0])
+    run_on(hosts, "until grep -q 'history differs' log; do sleep 0.1; done")
+    put_on(operator, name, "/restored/2")
+
+
+@pytest.mark.parametrize("kept", ["the side that went back", "the other side"])
+def test_either_side_of_a_cluster_that_went_back_can_be_kept(hosts, kept):
+    page = "docs/operations/disaster-recovery.rst"
+    locate, client = steps(page, "Before you start")
+    _, join, _ = steps(page, "Replace a host")
+    aside, *_, restore = steps(page, "Restoring a cluster")
+    one, two, three = hosts
+    for host in hosts:
+        host.do(locate)
+    one.do(client)
+    if kept == "the other side":  # The runbook calls the chosen host kvd1.
+        go_back(one, {"kvd2": two, "kvd3": three}, one)
+        sides, keys = "kvd2 and kvd3 differs from that of kvd1", "/day/1 /day/2 /day/3"
+    else:
+        go_back(one, {"kvd1": one, "kvd2": two}, three)
+        sides, keys = (
+            "kvd1 and kvd2 differs from that of kvd3",
+            "/restored/1 /restored/2",
+        )
+    one.type([Line(f"kvctl check | grep -c 'history of {sides}'", "1\n")])
+    for host in hosts:
+        host.do(aside)
+    one.follow([*steps(page, "Disk snapshots"), restore])
+    one.follow(steps(page, "Rebuilding from one member"))
+    two.do(join)
+    three.do(join)
+    one.type([Line("highest=$(sort -n tokens | tail -n 1)")])
+    put_on(one, "kvd3", "/after")
+    watch = "kvctl watch /after --rev $((highest + 1)) 2>&1"
+    one.type(
+        [
+            Line("kvctl get / --prefix --keys-only | xargs", f"/after {keys}\n"),
+            Line("(( $(tail -n 1 tokens) > highest )) && echo higher", "higher\n"),
+            Line(f"{watch} | grep -c 'was compacted'", "1\n"),
+        ]
+    )

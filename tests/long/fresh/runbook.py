@@ -15,7 +15,8 @@ def follow_runbook(
     locate, client, replace, join, healthy, alone, *rest = steps(
         "docs/operations/disaster-recovery.rst"
     )
-    aside, use_archive, use_nightly, restore, take_over, add, put_back, salvage = rest
+    aside, use_archive, use_nightly, restore, take_over, add, *rest = rest
+    put_back, salvage, _compare_copies, _use_old_data = rest
 
     def check_health() -> None:
         # Member lists are read locally. A linearizable read makes a member catch up.
