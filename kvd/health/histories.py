@@ -21,9 +21,12 @@ _METRIC: Final = "kvd_history_differs"
 
 def describe_sides(observations: Sequence[Observation]) -> str:
     """Name the members whose histories differ, or return "" if there are none."""
+    listed = {seen.member.member_id: seen.member.display_name for seen in observations}
     reporters: dict[tuple[str, ...], list[str]] = defaultdict(list)
     for seen in observations:
-        if others := tuple(sorted(seen.metric_by_label(_METRIC, "name"))):
+        # A member that joined after the fork is named in one side's member list only.
+        labels = [dict(pairs) for name, pairs in seen.metrics if name == _METRIC]
+        if others := tuple(sorted(listed.get(it["To"], it["name"]) for it in labels)):
             reporters[others].append(seen.member.display_name)
     # Both sides may report the same difference, and one may know only part of it.
     groups = sorted(reporters.items(), key=lambda it: -len(it[0]) * len(it[1]))

@@ -45,6 +45,12 @@ def test_difference_that_both_sides_report_is_described_once():
     assert describe_sides(observations) == expected
 
 
+def test_member_that_the_other_side_knows_only_by_its_id_is_named():
+    stranger = {"kvd_history_differs{To=am2,name=am2}": 1}
+    observations = [healthy_observation("m1", metrics=stranger), ignoring("m2", "m1")]
+    assert describe_sides(observations) == "the history of m1 differs from that of m2"
+
+
 def test_third_history_is_described_too():
     observations = [ignoring("m1", "m2", "m3"), ignoring("m2", "m1", "m3")]
     assert describe_sides(observations).count("differs") == 2
