@@ -97,7 +97,7 @@ def writes_after_two_starts(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("bump", "least", "most"),
-    [("0", 128, 128), ("5", 133, 133), ("auto", 10**9, 2**31)],
+    [("0", 128, 128), ("5", 133, 133), ("auto", 3 * 10**11, 10**14)],
 )
 def test_restored_etcd_snapshot_starts_without_flags(tmp_path, bump, least, most):
     assert kvctl("verify", "etcd.db")[0] == 0

@@ -199,7 +199,7 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     queue = {node["value"] for key, node in restored.items() if "/queue/" in key}
     assert set(before) <= queue
     assert "/soon" in restored
-    assert index < new_index < 2**31
+    assert index < new_index < 10**14  # Lua prints numbers with 14 digits.
     assert restored["/motto"]["value"] == "two of three"
     event = operator.fetch(
         "12379", f"/v2/keys/queue?recursive=true&wait=true&waitIndex={index + 1}"
