@@ -54,7 +54,7 @@ def test_healthy_member_does_not_stop_when_one_peer_says_it_was_removed():
         assert one.removed == []
         assert len(lines) == 1
         assert "Two clusters share one ID" in lines[0]
-        assert f"Stop {forced.member_id:x}, move its data directory aside" in lines[0]
+        assert "Either may have the newer data" in lines[0]
     assert isinstance(cluster.result(put(follower, "/a", "1")), AppliedResult)
 
 
