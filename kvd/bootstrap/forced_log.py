@@ -17,6 +17,7 @@ from kvd.bootstrap.identity import membership_change_entries
 from kvd.errors import RequestError, StorageError, invariant
 from kvd.raft.codec import decode_config_change
 from kvd.raft.messages import (
+    MARK_BYTES,
     ConfigChange,
     ConfigChangeKind,
     Entry,
@@ -185,6 +186,7 @@ def build_committed_entries(
     last_index: int,
     member_id: int,
     term: int,
+    time_ns: int,
 ) -> tuple[HardState, tuple[Entry, ...]]:
     """
     Return the entries to append to the Raft log, and a hard state that commits them.
@@ -192,8 +194,17 @@ def build_committed_entries(
     :param requests: appended after the membership changes.
     :param term: the latest term known to this member. The entries use the next term, in
         which no other member has entries unless the old cluster keeps running.
+    :param time_ns: the wall clock, which makes the mark of these entries unique.
     """
-    entries = membership_change_entries(changes, term=term + 1, after_index=last_index)
+    entries: tuple[Entry, ...] = ()
+    if changes or requests:
+        # The history forks here, so it gets a mark, as at an election. A member that
+        # has committed even one more entry of the old history then keeps its data.
+        mark = time_ns.to_bytes(MARK_BYTES, "big")
+        entries = (Entry(last_index + 1, term + 1, EntryKind.NOOP, mark),)
+    entries += membership_change_entries(
+        changes, term=term + 1, after_index=last_index + len(entries)
+    )
     entries += tuple(
         Entry(index, term + 1, EntryKind.NORMAL, encode_request(request))
         for index, request in enumerate(requests, last_index + len(entries) + 1)

@@ -162,15 +162,16 @@ def test_forcing_a_new_cluster_commits_the_whole_log_in_a_new_term():
         ConfigChange(ConfigChangeKind.REMOVE, 2),
     ]
     hard_state, entries = build_committed_entries(
-        changes, last_index=7, member_id=3, term=4
+        changes, last_index=7, member_id=3, term=4, time_ns=1
     )
-    assert hard_state == HardState(term=5, vote=3, commit=9)
-    assert [(entry.index, entry.term) for entry in entries] == [(8, 5), (9, 5)]
+    assert hard_state == HardState(term=5, vote=3, commit=10)
+    assert [(entry.index, entry.term) for entry in entries] == [(8, 5), (9, 5), (10, 5)]
+    assert entries[0] == Entry(8, 5, EntryKind.NOOP, (1).to_bytes(8))
     cluster = cluster_of(record(1), record(2), record(3))
     replay_membership(cluster, entries)
     assert cluster.members() == (record(3),)
-    assert committed_removals(entries, commit=9) == ((8, 1), (9, 2))
-    assert committed_removals(entries, commit=8) == ((8, 1),)
+    assert committed_removals(entries, commit=10) == ((9, 1), (10, 2))
+    assert committed_removals(entries, commit=9) == ((9, 1),)
 
 
 def entry(index, kind, data):

@@ -69,3 +69,29 @@ def test_survivor_joins_again_once_the_operator_has_moved_its_data_away():
     assert_keeps_its_data(cluster, survivor)
     survivor.attach(survivor.new_volume())
     assert cluster.settle()
+
+
+@pytest.mark.parametrize("missed_writes", [0, 2])
+def test_after_a_forced_start_only_a_member_without_newer_writes_joins(missed_writes):
+    cluster = AutopilotCluster()
+    cluster._write = lambda _: None
+    lost, returning, forced = cluster.start(3)
+    assert cluster.settle()
+    cluster.run(2)
+    for machine in cluster.machines[:3]:
+        if machine.parts.node.is_leader and machine is not lost:
+            machine.parts.node.leadership.transfer(lost.parts.node.member_id)
+    cluster.run(2)
+    switch_off(forced)
+    for _ in range(missed_writes):
+        AutopilotCluster._write(cluster, lost)
+        cluster.run(1)
+    switch_off(lost)
+    switch_off(returning)
+    del cluster.directory_ids[forced.disk.member_id()]  # The forced start replaces it.
+    forced.options = {"force_new_cluster": True}
+    forced.start()
+    cluster.run(5)
+    returning.start()
+    cluster.run(30)
+    assert bool(returning.disk.copies()) == returning.is_serving == (not missed_writes)
