@@ -22,6 +22,7 @@ from kvd.base import twisted_compat as compat
 from kvd.errors import ConfigError
 from kvd.net.http_client import connection_pool
 from kvd.net.tls.settings import TlsSettings
+from kvd.testing import InMemoryMember
 from tests.net.tls.helpers import Certificates
 from tests.support.sources import source_nodes
 
@@ -182,11 +183,43 @@ def test_tls_is_rejected_at_startup_if_twisted_lacks_a_required_private_name(
         port.load()
 
 
-@pytest.mark.parametrize("name", ["HTTP11ClientProtocol", "_HTTP11ClientFactory"])
-def test_http_client_fails_if_twisted_lacks_a_required_private_attribute(
-    monkeypatch, name
-):
+@pytest.fixture
+def unchecked_twisted():
+    """Make the HTTP client look for its private names again, also after the test."""
     compat._guarded_http_client_factory.cache_clear()
+    yield
+    compat._guarded_http_client_factory.cache_clear()
+
+
+def hide_name(monkeypatch, hidden):
+    """Let kvd's check miss one name, while Twisted itself keeps working."""
+    require = compat._require_twisted_internals
+
+    def require_renamed(owner, purpose, *names):
+        require(owner, purpose, *(f"{it}Old" if it == hidden else it for it in names))
+
+    monkeypatch.setattr(compat, "_require_twisted_internals", require_renamed)
+
+
+@pytest.mark.usefixtures("unchecked_twisted")
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("_factory", "_quiescentCallback", "_currentRequest"),
+        *("_finishResponse", "_giveUp", "_parser"),
+    ],
+)
+def test_client_warns_once_and_works_if_twisted_lacks_a_private_name(monkeypatch, name):
+    hide_name(monkeypatch, name)
+    with InMemoryMember() as member, pytest.warns(RuntimeWarning, match=name) as warned:
+        found = [member.result_of(member.v3_client().get("/key")) for _ in range(2)]
+    assert found == [None, None]
+    assert len(warned) == 1
+
+
+@pytest.mark.usefixtures("unchecked_twisted")
+@pytest.mark.parametrize("name", ["HTTP11ClientProtocol", "_HTTP11ClientFactory"])
+def test_pool_keeps_its_own_factory_if_twisted_lacks_a_private_class(monkeypatch, name):
     monkeypatch.setattr(client, name, None)
-    with pytest.raises(ConfigError, match="not supported: the HTTP client needs"):
-        connection_pool(Clock())
+    with pytest.warns(RuntimeWarning, match="continues without that protection"):
+        assert connection_pool(Clock())._factory is client.HTTPConnectionPool._factory
