@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import subprocess
 import sys
 from urllib.error import HTTPError
@@ -108,7 +109,29 @@ def test_reset_deletes_v3_keys_and_leases(member):
     assert "leases" not in call_v3(member, "lease/leases")
 
 
+def test_clear_deletes_a_key_whose_lease_is_shared(member):
+    lease = call_v3(member, "lease/grant", TTL=600, shared=True)["ID"]
+    call_v3(member, "kv/put", key="YQ==", lease=lease)
+
+    member.clear()
+
+    assert "count" not in call_v3(member, "kv/range", key="AA==", range_end="AA==")
+    assert "leases" not in call_v3(member, "lease/leases")
+
+
+def test_closed_member_returns_on_its_own_port_or_not_at_all(member):
+    address = member.host, member.port
+    member.close()
+
+    with socket.create_server(address), pytest.raises(ServerFailed, match="in use"):
+        member.reset()
+    member.reset()
+
+    assert (member.host, member.port) == address
+
+
 def test_reset_replaces_a_member_whose_data_cannot_be_cleared(member):
+    url = member.url
     user = b'{"user": "root", "password": "secret"}'
     call_v2(member, "auth/users/root", "PUT", user)
     call_v2(member, "auth/enable", "PUT")
@@ -125,7 +148,7 @@ def test_reset_replaces_a_member_whose_data_cannot_be_cleared(member):
 
     member.reset()
 
-    assert keys(member) == []
+    assert (member.url, keys(member)) == (url, [])
 
 
 def test_close_removes_the_temporary_directory():
