@@ -174,3 +174,11 @@ def test_invalid_outlier_settings_are_rejected(wrong):
 
 def test_ejection_time_is_capped_for_huge_failure_counts(clock):
     assert Outliers().seconds(10**9) == 60
+
+
+def test_picker_sees_new_metadata_and_keeps_the_load_of_the_address(clock):
+    service = Service(clock, RoundRobin(), "a")
+    service.start_request("a")
+    service.now = [Instance("a", "a:80", {"track": "canary"})]
+    load = service.balancer.pick()
+    assert (load.instance.metadata, load.in_flight) == ({"track": "canary"}, 1)
