@@ -5,10 +5,12 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.client import (
     BadResponse,
+    Closed,
     CompareFailed,
     NoResponse,
     OutcomeUnknown,
     RequestRejected,
+    Unacknowledged,
 )
 from kvd.client.v3 import (
     Compacted,
@@ -357,3 +359,32 @@ def test_transaction_result_is_true_only_if_its_conditions_held(gateway, succeed
     pending = gateway.client().txn(when=[absent("/k")])
     gateway.respond(succeeded=succeeded)
     assert bool(result(pending)) is succeeded
+
+
+STOPPING = 408, 1, "grpc: the client connection is closing"
+
+
+def test_read_that_a_stopping_member_cancels_moves_to_the_next(gateway):
+    read = gateway.client().get("k")
+    gateway.refuse(*STOPPING)
+    gateway.respond()
+    assert (result(read), gateway.endpoints) == (None, [A, B])
+
+
+def test_write_that_a_stopping_member_cancels_has_an_unknown_outcome(gateway):
+    written = gateway.client().put("k", "v")
+    gateway.refuse(*STOPPING)
+    with pytest.raises(Unacknowledged):
+        result(written)
+    assert gateway.endpoints == [A]
+
+
+def test_watch_that_a_stopping_member_cancels_moves_to_the_next(gateway):
+    watch = gateway.client().watch("k", after=1)
+    waiting = watch.next()
+    error = {"grpc_code": 1, "http_code": 408, "message": "context canceled"}
+    gateway.last.reply_with(408, {"error": error})
+    gateway.clock.advance(0.1)
+    assert (is_pending(waiting), gateway.endpoints) == (True, [A, B])
+    waiting.addErrback(lambda failure: failure.trap(Closed))
+    watch.close()

@@ -85,6 +85,14 @@ def test_last_working_endpoint_is_tried_first(transport):
     assert transport.sent == [A, B, B]
 
 
+def test_request_that_a_stopping_member_cancels_is_repeated_only_if_safe(transport):
+    transport.responses = {A: (408, {"code": 1, "message": "context canceled"})}
+    assert cluster(transport, A, B).send(ClientRequest("GET", "/x")).endpoint == B
+    with pytest.raises(AllEndpointsFailed) as caught:
+        cluster(transport, A, B).send(ClientRequest("POST", "/x"), once=True)
+    assert [failure.verdict for failure in caught.value.failures] == [Verdict.UNKNOWN]
+
+
 def test_status_below_500_does_not_cause_failover(transport):
     transport.responses = {A: 404}
     for path in ("/x", "/v2/import"):
