@@ -1,6 +1,7 @@
 """Tests blocking, releasing and waiting at a ``Barrier``."""
 
 import pytest
+from twisted.internet.defer import gatherResults
 
 from kvd.client.recipes import Barrier
 from tests.client.recipes.wire import FAULTS, cancel, is_waiting
@@ -105,3 +106,43 @@ def test_canceling_a_wait_closes_its_watch(member, run, barrier, keeper, wire):
     member.restart()
     member.advance(10)
     assert not wire.methods
+
+
+@pytest.mark.parametrize("calls", ["bbrb", "bbbr", "brbr", "brrb"])
+def test_newest_of_concurrent_calls_decides_and_no_release_is_skipped(
+    member, run, barrier, keeper, wire, calls
+):
+    run(keeper.block())
+    waiting = keeper.wait()
+    member.settle()
+    methods = {"b": barrier.block, "r": barrier.release}
+    run(gatherResults([methods[call]() for call in calls]))
+    assert len(wire.methods) == 6
+    run(waiting, 1)
+    assert run(keeper.is_blocked()) is calls.endswith("b")
+
+
+def test_release_is_complete_if_another_client_releases_first(
+    member, run, barrier, keeper, wire
+):
+    wire.plan("pause", skip=1)
+    releasing = barrier.release()
+    member.settle()
+    run(keeper.release())
+    wire.resume()
+    run(releasing)
+    assert len(wire.methods) == 2
+
+
+def test_canceled_release_is_not_written_for_the_calls_beside_it(
+    member, run, barrier, keeper, wire
+):
+    run(keeper.block())
+    waiting = keeper.wait()
+    wire.plan("pause", skip=2)
+    _, releasing, blocking = barrier.block(), barrier.release(), barrier.block()
+    member.settle()
+    cancel(releasing)
+    wire.resume()
+    run(blocking)
+    assert is_waiting(member, waiting)

@@ -1,12 +1,12 @@
 """Tests that ``Counter`` applies each addition at most once, and says which it did."""
 
 import pytest
-from twisted.internet.defer import gatherResults
+from twisted.internet.defer import DeferredList, gatherResults
 
 from kvd.client import BadResponse, NoResponse, OutcomeUnknown
 from kvd.client.recipes import AmbiguousWrite, Counter, NotANumber
 from kvd.client.v3 import PermissionDenied
-from tests.client.recipes.wire import FAULTS
+from tests.client.recipes.wire import FAULTS, cancel
 
 
 @pytest.fixture
@@ -142,3 +142,142 @@ def test_empty_or_whitespace_operation_id_is_rejected(counter, name):
 def test_number_of_remembered_operation_ids_must_be_at_least_one(client):
     with pytest.raises(ValueError, match="history_max"):
         Counter(client, "/n", history_max=0)
+
+
+# -- Additions that share a swap -------------------------------------------------------
+
+
+def start_behind_another(member, counter, wire, additions, *faults):
+    """
+    Start additions that share the round after a first one, which adds 0.
+
+    :param faults: apply to the shared swap and the requests after it.
+    """
+    wire.plan(*faults, skip=3)
+    counter.add(0)
+    calls = [counter.add(amount, operation=name) for amount, name in additions]
+    member.advance(0.3)
+    return calls
+
+
+def outcomes(run, calls):
+    """Return the value or the type of the error of each call."""
+    results = run(DeferredList(calls, consumeErrors=True))
+    return [result if is_ok else result.type for is_ok, result in results]
+
+
+@pytest.fixture
+def roomy(client):
+    """A counter that applies up to four operation IDs in one swap."""
+    return Counter(client, "/n", history_max=8, retry_seconds=1)
+
+
+def test_waiting_additions_of_separate_objects_share_one_swap(run, client, wire, store):
+    calls = [Counter(client, "/n").add(amount) for amount in (1, 10, -3, 0, 100)]
+    assert outcomes(run, calls) == [1, 11, 8, 8, 108]
+    assert len(wire.methods) == 4
+    # Earlier releases require one step of the serial for each ID.
+    number, serial, *history = store.get("/n").text.split()
+    assert (number, serial, len(history)) == ("108", "2", 2)
+
+
+def test_other_keys_and_settings_do_not_share_a_swap(run, client, store):
+    calls = [
+        Counter(client, "/n").add(),
+        Counter(client, "/m").add(),
+        Counter(client, "/n", history_max=1).add(operation="last"),
+    ]
+    run(gatherResults(calls))
+    assert store.get("/m").text.split()[0] == "1"
+    assert store.get("/n").text == "2 2 last"
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_shared_swap_is_applied_once_despite_a_fault(member, run, roomy, wire, fault):
+    additions = [(1, None), (10, "a"), (100, None), (10, "a"), (1000, "b")]
+    calls = start_behind_another(member, roomy, wire, additions, fault)
+    assert outcomes(run, calls) == [1, 11, 111, 111, 1111]
+    wire.deliver_late_requests()
+    assert run(roomy.value()) == 1111
+
+
+def test_lost_swap_is_not_mistaken_for_a_rival_that_repeats_one_of_its_ids(
+    member, run, roomy, other, wire
+):
+    additions = [(1, "a"), (10, "b")]
+    calls = start_behind_another(member, roomy, wire, additions, "late", "pause")
+    run(Counter(other, "/n").add(1, operation="a"))
+    wire.resume()
+    assert outcomes(run, calls) == [1, 11]
+    wire.deliver_late_requests()
+    assert run(roomy.value()) == 11
+
+
+def test_full_swap_leaves_enough_history_to_find_it_after_other_additions(
+    member, run, roomy, other, wire
+):
+    additions = [(1, name) for name in "abcdefgh"]
+    calls = start_behind_another(
+        member, roomy, wire, additions, "lose response", "pause"
+    )
+    for _ in range(4):
+        run(Counter(other, "/n", history_max=8).add(100))
+    wire.resume()
+    assert outcomes(run, calls) == [1, 2, 3, 4, 405, 406, 407, 408]
+
+
+def test_ambiguous_swap_fails_only_the_additions_that_it_contained(
+    member, run, counter, rival, wire
+):
+    additions = [(1, "a"), (10, "b")]
+    calls = start_behind_another(member, counter, wire, additions, "late", "pause")
+    for _ in range(4):
+        run(rival.add(100))
+    wire.resume()
+    assert outcomes(run, calls) == [AmbiguousWrite, 410]
+
+
+def test_repeated_id_is_recognized_behind_more_additions_than_the_history_holds(
+    member, run, counter, wire
+):
+    run(counter.add(100, operation="order"))
+    additions = [*((1, name) for name in "abcdef"), (100, "order")]
+    run(gatherResults(start_behind_another(member, counter, wire, additions)))
+    assert run(counter.value()) == 106
+
+
+def test_repeated_id_does_not_postpone_the_additions_beside_it(
+    member, run, counter, wire
+):
+    run(counter.add(100, operation="order"))
+    wire.reset()
+    calls = start_behind_another(member, counter, wire, [(100, "order"), (1, None)])
+    assert (outcomes(run, calls), len(wire.methods)) == ([100, 101], 4)
+
+
+def test_addition_that_is_canceled_while_it_waits_is_not_applied(run, counter):
+    first, canceled, last = counter.add(1), counter.add(10), counter.add(100)
+    cancel(canceled)
+    assert outcomes(run, [first, last]) == [1, 101]
+
+
+@pytest.mark.parametrize(("has_rival", "value"), [(False, 11), (True, 110)])
+def test_addition_that_is_canceled_during_its_swap_is_applied_at_most_once(
+    member, run, counter, rival, wire, has_rival, value
+):
+    additions = [(1, None), (10, None)]
+    canceled, kept = start_behind_another(member, counter, wire, additions, "pause")
+    cancel(canceled)
+    if has_rival:
+        run(rival.add(100))
+    wire.resume()
+    assert (run(kept), run(counter.value())) == (value, value)
+
+
+def test_swap_whose_callers_have_all_left_does_not_hold_up_the_next(
+    member, run, counter, wire
+):
+    (canceled,) = start_behind_another(member, counter, wire, [(1, None)], "pause")
+    later = counter.add(10)
+    cancel(canceled)
+    assert run(later, 0.5) == 10

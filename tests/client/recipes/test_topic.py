@@ -101,6 +101,26 @@ def test_failed_trim_does_not_fail_the_publish_and_is_made_up_for(
     assert texts(store) == ["c"]
 
 
+def test_burst_of_separate_topic_objects_shares_its_trims(run, client, store, wire):
+    topics = [Topic(client, "/t", retain_seconds=None, retain_max=2) for _ in range(20)]
+    run(gatherResults([topic.publish("tea") for topic in topics]))
+    assert len(texts(store)) == 2
+    assert len(wire.methods) <= 20 + 2 * 3
+
+
+def test_trim_is_finished_after_its_publisher_has_timed_out(
+    member, run, client, store, wire
+):
+    store.put_all((f"/t/{number}", "") for number in range(5))
+    wire.plan("pause", skip=1)
+    topic = Topic(client, "/t", retain_seconds=None, retain_max=2)
+    with pytest.raises(OutcomeUnknown):
+        run(topic.publish("tea", timeout=1))
+    wire.resume()
+    member.settle()
+    assert len(store.values("/t/")) == 2
+
+
 @pytest.mark.parametrize(
     "kept", [{"retain_seconds": None}, {"retain_seconds": 0}, {"retain_max": 0}]
 )
