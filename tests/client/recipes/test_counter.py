@@ -5,6 +5,7 @@ from twisted.internet.defer import DeferredList, gatherResults
 
 from kvd.client import BadResponse, NoResponse, OutcomeUnknown
 from kvd.client.recipes import AmbiguousWrite, Counter, NotANumber
+from kvd.client.recipes import counter as counter_module
 from kvd.client.v3 import PermissionDenied
 from tests.client.recipes.wire import FAULTS, cancel
 
@@ -281,3 +282,30 @@ def test_swap_whose_callers_have_all_left_does_not_hold_up_the_next(
     later = counter.add(10)
     cancel(canceled)
     assert run(later, 0.5) == 10
+
+
+def test_loser_of_a_race_backs_off_and_takes_later_additions_along(
+    member, run, counter, rival, wire, monkeypatch
+):
+    monkeypatch.setattr(counter_module._random, "uniform", max)
+    wire.plan("pause", skip=1)
+    first = counter.add(1)
+    member.advance(0.06)
+    run(rival.add(100))
+    wire.resume()
+    second = counter.add(10)
+    member.advance(0.3)
+    assert len(wire.methods) == 2
+    assert (outcomes(run, [first, second]), len(wire.methods)) == ([101, 111], 4)
+
+
+def test_race_that_is_lost_during_a_pause_delays_the_addition_only_briefly(
+    member, run, counter, rival, wire, monkeypatch
+):
+    monkeypatch.setattr(counter_module._random, "uniform", max)
+    wire.plan("pause", skip=1)
+    adding = counter.add(1)
+    member.advance(5)
+    run(rival.add(100))
+    wire.resume()
+    assert run(adding, 1.5) == 101
