@@ -18,7 +18,13 @@ class Wire:
         self.reactor = MemoryReactorClock()
         self.reactor.nameResolver = self
         policy = ClientTlsPolicy(TLS())
-        pool = ConnectionPool(self.reactor, parse_endpoint(endpoint), Limits(), policy)
+        pool = ConnectionPool(
+            self.reactor,
+            parse_endpoint(endpoint),
+            Limits(),
+            policy,
+            warm_up=pytest.fail,
+        )
         self.connection, self.transport = pool.take(), StringTransport()
         self.protocol = None
 
