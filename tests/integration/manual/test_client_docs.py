@@ -5,13 +5,16 @@ changed. test_pages.py runs those that have a file name.
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 import sys
 import textwrap
+from functools import partial
 
 import pytest
 
+from kvd.client import OutcomeUnknown
 from kvd.client.sync import Client
 from kvd.client.v3 import prefix
 from tests.support.certificates import make_certificates
@@ -104,6 +107,37 @@ def test_lock_example_leaves_the_wait_queue_on_sigterm(alone):
 def test_double_barrier_example_leaves_no_key_on_sigterm(alone, change):
     program = example("DoubleBarrier(").replace(*change)
     assert terminate_once_waiting(alone, program, "/barriers/step-1/present/", 2) == []
+
+
+class Interfering:
+    """A client whose first write is disturbed by a function."""
+
+    def __init__(self, client, disturb):
+        self.get, self._put, self._disturb = client.get, client.put, disturb
+
+    def put(self, *arguments, **options):
+        disturb, self._disturb = self._disturb, lambda write: write()
+        disturb(partial(self._put, *arguments, **options))
+
+
+@pytest.mark.parametrize("fault", ["rival", "lost request", "lost response"])
+def test_read_modify_write_example_makes_its_change_once(alone, fault):
+    files = (it for it in steps("docs/python/client.rst") if isinstance(it, File))
+    (program,) = (file.text for file in files if file.name == "allow.py")
+    names = {"__name__": "allow"}
+    exec(program, names)
+
+    def disturb(write):
+        if fault == "rival":
+            names["allow"](client, "rival")
+        if fault != "lost request":
+            write()
+        raise OutcomeUnknown(fault)
+
+    with Client(alone.url, namespace=fault) as client:
+        names["allow"](Interfering(client, disturb), "web-1")
+        expected = ["rival", "web-1"] if fault == "rival" else ["web-1"]
+        assert json.loads(client.get("/allowed").text) == expected
 
 
 def test_tls_example_accepts_generated_certificates(tmp_path, monkeypatch):
