@@ -126,6 +126,11 @@ CHECKS = (
         (*INTEGRATION_HELPERS, "tests/integration/contention/*"),
     ),
     Check(
+        "recovery BUILD=native",
+        (*INTEGRATION_HELPERS, "tests/long/recovery/*"),
+        resources=(PORTS, TIMELY_CPU),
+    ),
+    Check(
         "large-move BUILD=native",
         (*INTEGRATION_HELPERS, "tests/integration/kvctl/test_move.py"),
     ),

@@ -29,6 +29,7 @@ jobs:
           - target: not-delayed BUILD=native
           - target: large-move
           - target: large-queue
+          - target: recovery
           - target: stable-leader
           - target: compiled crowd
           - target: compiled neighbors
