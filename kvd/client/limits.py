@@ -25,7 +25,8 @@ class Limits:
     :ivar pending_max: the maximum number of requests in flight, excluding watches.
         Further requests wait. Renewals have a separate allowance of the same size, and
         so do requests that acquire or release a lease.
-    :ivar queued_max: the maximum number of requests that wait to be sent.
+    :ivar queued_max: the maximum number of requests that wait to be sent, and of calls
+        that wait for one counter, barrier or topic.
     :ivar watches_max: the maximum number of watches that are waiting for an event.
     :ivar changes_max: the maximum number of changes that a v3 watch buffers. A single
         response may exceed it.
