@@ -1,5 +1,5 @@
 """
-Rebuilds a pool's connections one at a time, once handshakes have outlasted a caller.
+Rebuilds a pool's connections gradually, once handshakes outlast their callers.
 
 Normally a call that finds no idle connection opens its own, and closes it if it is
 canceled. After a pause, all connections are gone, and a member can get more TLS
@@ -9,21 +9,34 @@ connection cannot simply be kept, because it would still deliver the request.
 
 After such a cancellation, calls therefore stop opening connections. They wait for one
 to become idle, while the pool opens *spare* connections that no caller can cancel. This
-ends when a spare is complete and nobody is waiting.
+ends when the spares are complete and nobody is waiting. Two rules keep it from holding
+back a client whose member is merely distant, and some of whose callers leave early:
+
+* A call that has outlived the canceled ones is more patient than they were, and opens
+  its own connection after all.
+* Only a busy member's handshakes slow each other down. As in TCP's slow start, each
+  spare is therefore followed by two, for as long as their duration stays the same or
+  is short compared with the callers' patience.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import Any
+from math import inf
+from typing import Any, Final
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
 from kvd.errors import KvdError
 from kvd.net.http_client import RequestNotSentError
+
+# Timers and handshakes vary. Durations that differ by less than this count as the same.
+_TOLERANCE_FACTOR: Final = 1.25
+# Spares this short, relative to the callers' patience, would still fit if they doubled.
+_HARMLESS_FRACTION: Final = 0.25
 
 
 @attrs.define(eq=False, repr=False)
@@ -42,20 +55,24 @@ class SlowStart:
     _open_spare: Callable[[], Coroutine[Any, Any, bool]]
     # The time at which each spare was started.
     _spares: dict[Deferred[bool], float] = attrs.field(factory=dict, init=False)
-    _waiters: dict[Deferred[None], None] = attrs.field(factory=dict, init=False)
+    # Each waiter has a timer, which checks whether it has outlived the canceled calls.
+    _waiters: dict[Deferred[None], IDelayedCall] = attrs.field(factory=dict, init=False)
+    # The longest that a canceled call has waited for its handshake, and the duration of
+    # the fastest spare, since this slow start began.
+    _patience_seconds: float = attrs.field(default=0.0, init=False)
+    _fastest_seconds: float = attrs.field(default=inf, init=False)
 
     @property
     def is_active(self) -> bool:
         """True if a call should :meth:`wait` instead of opening a connection."""
         return bool(self._spares)
 
-    def start(self) -> None:
-        """Open a spare connection, unless one has been started recently."""
-        now = self._clock.seconds()
-        if all(now - it >= self._connect_seconds for it in self._spares.values()):
-            spare = Deferred.fromCoroutine(self._open_spare())
-            self._spares[spare] = now
-            spare.addBoth(self._on_spare_finished, spare)
+    def record_abandoned_handshake(self, seconds: float) -> None:
+        """Begin or continue, because a call was canceled after waiting this long."""
+        if not self.is_active:
+            self._patience_seconds, self._fastest_seconds = 0.0, inf
+        self._patience_seconds = max(self._patience_seconds, seconds)
+        self._add_spare_if_due()
 
     def wait(self) -> Deferred[None]:
         """
@@ -64,37 +81,72 @@ class SlowStart:
         :raises RequestNotSentError: via the Deferred, if it is canceled.
         """
         waiter: Deferred[None] = Deferred(self._stop_waiting)
-        self._waiters[waiter] = None
-        self.start()
+        self._wake_when_outlived(waiter, 0.0)
+        self._add_spare_if_due()
         return waiter
 
     def wake_one(self) -> None:
-        """
-        Resume the newest waiter, which has the most time left.
-
-        The others do not starve, because the pool grows for as long as any is waiting.
-        """
+        """Resume the newest waiter, which has the most time left."""
         if self._waiters:
-            self._waiters.popitem()[0].callback(None)
+            waiter, timer = self._waiters.popitem()
+            timer.cancel()
+            waiter.callback(None)
 
     def stop(self) -> None:
         """Abort the spare connections, which resumes all waiters."""
         for spare in tuple(self._spares):
             spare.cancel()
 
+    def _wake_when_outlived(self, waiter: Deferred[None], waited: float) -> None:
+        seconds = _TOLERANCE_FACTOR * self._patience_seconds
+        if waited < seconds:
+            # Check again then, because a more patient call may be canceled meanwhile.
+            self._waiters[waiter] = self._clock.callLater(
+                seconds - waited, self._wake_when_outlived, waiter, seconds
+            )
+        else:
+            self._waiters.pop(waiter, None)
+            waiter.callback(None)
+
+    def _add_spare_if_due(self) -> None:
+        now = self._clock.seconds()
+        if all(now - it >= self._connect_seconds for it in self._spares.values()):
+            self._add_spare()
+
+    def _add_spare(self) -> None:
+        spare = Deferred.fromCoroutine(self._open_spare())
+        self._spares[spare] = self._clock.seconds()
+        spare.addBoth(self._on_spare_finished, spare)
+
+    def _grow(self, spare_seconds: float) -> None:
+        """Open the successors of a spare that has taken this long to succeed."""
+        fastest = self._fastest_seconds
+        self._fastest_seconds = min(fastest, spare_seconds)
+        # A spare that is much faster than all before it shows that those were delayed.
+        is_steady = (
+            fastest / _TOLERANCE_FACTOR <= spare_seconds <= fastest * _TOLERANCE_FACTOR
+        )
+        if is_steady or spare_seconds < _HARMLESS_FRACTION * self._patience_seconds:
+            successors = 2
+        else:
+            successors = 0 if self._spares else 1
+        for _ in range(successors):
+            if len(self._spares) < len(self._waiters):
+                self._add_spare()
+
     def _stop_waiting(self, waiter: Deferred[None]) -> None:
-        del self._waiters[waiter]
+        self._waiters.pop(waiter).cancel()
         waiter.errback(RequestNotSentError("no connection became available in time"))
 
     def _on_spare_finished(
         self, outcome: bool | Failure, spare: Deferred[bool]
     ) -> None:
-        del self._spares[spare]
-        if outcome is not True:
+        start_seconds = self._spares.pop(spare)
+        if outcome is True:
+            self._grow(self._clock.seconds() - start_seconds)
+        else:
             # Let each call find out for itself what is wrong with the endpoint.
             for _ in range(len(self._waiters)):
                 self.wake_one()
-        elif self._waiters:
-            self.start()
         if isinstance(outcome, Failure):
             outcome.trap(KvdError, CancelledError)

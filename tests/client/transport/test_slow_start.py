@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.python.failure import Failure
 
-from kvd.client import Closed, Limits, v3
+from kvd.client import Closed, Limits, OutcomeUnknown, v3
 from kvd.client.transport import connections
 from kvd.client.transport.slow_start import SlowStart
 from kvd.net.http_client import RequestNotSentError
@@ -41,10 +41,10 @@ class Socket(StringTransport):
 class Network:
     """A client of one endpoint, and the connections that it has tried to open."""
 
-    def __init__(self, scheme="https"):
+    def __init__(self, scheme="https", **options):
         self.reactor = MemoryReactorClock()
         self.reactor.nameResolver = self
-        self.client = v3.Client(self.reactor, f"{scheme}://kvd.example:2379")
+        self.client = v3.Client(self.reactor, f"{scheme}://kvd.example:2379", **options)
 
     def resolveHostName(self, receiver, _host):
         receiver.addressResolved(IPv4Address("TCP", "127.0.0.1", 0))
@@ -53,6 +53,12 @@ class Network:
     @property
     def opened(self):
         return len(self.reactor.tcpClients)
+
+    def abandon_handshake(self, seconds):
+        reading = self.client.get("k")
+        self.accept_last()
+        self.reactor.advance(seconds)
+        cancel(reading)
 
     def accept_last(self):
         return Socket(self.reactor.tcpClients[-1][2])
@@ -69,9 +75,9 @@ def _without_encryption(monkeypatch):
 
 @pytest.fixture
 def network():
-    """A client that has just had to abandon a handshake, and is opening a spare."""
+    """A client that has just abandoned a handshake after 9 s, and opens a spare."""
     network = Network()
-    cancel(network.client.get("k"))
+    network.abandon_handshake(9)
     assert network.opened == 2
     return network
 
@@ -96,11 +102,71 @@ def test_newest_call_is_served_first_and_the_pool_grows_for_the_others(network):
     assert (result(older), is_pending(newer), network.opened) == (None, True, 3)
 
 
+@pytest.mark.parametrize(
+    ("seconds", "counts"),
+    [
+        ([3, 3, 3, 3], [1, 2, 4, 8]),
+        ([3, 3, 4, 4], [1, 2, 1, 1]),
+        ([6, 4, 3], [1, 1, 1]),
+        ([0.2, 2, 0.5], [2, 4, 8]),
+    ],
+    ids=["distant member", "busy member", "recovering member", "jitter"],
+)
+def test_spares_double_unless_that_makes_them_slower(seconds, counts):
+    clock, spares, seen = Clock(), [], []
+
+    async def open_spare():
+        spares.append(spare := Deferred())
+        return await spare
+
+    slow_start = SlowStart(clock, 2, open_spare)
+    slow_start.record_abandoned_handshake(12)
+    for _ in range(20):
+        slow_start.wait()
+    for duration in seconds:
+        clock.advance(duration)
+        for _ in range(len(spares)):
+            spares.pop(0).callback(True)
+        seen.append(len(spares))
+    assert seen == counts
+
+
+def test_wait_for_a_connection_counts_toward_the_timeout_of_an_attempt(network):
+    spare = network.accept_last()
+    writing = network.client.put("k", "v")
+    network.reactor.advance(6)
+    spare.respond()
+    network.reactor.advance(4)
+    with pytest.raises(OutcomeUnknown, match="no response within 10 s"):
+        result(writing)
+
+
+def test_call_that_newer_ones_keep_overtaking_times_out_and_is_tried_again():
+    attempts = []
+    network = Network(observe=lambda _, request: attempts.append(request.target))
+    network.abandon_handshake(9)
+    network.client.put("k", "v")
+    for _ in range(10):
+        spare = network.accept_last()
+        network.reactor.advance(1)
+        network.client.get("k")
+        spare.respond()
+    assert attempts.count("/v3/kv/txn") == 2
+
+
 def test_calls_open_their_own_connections_again_once_nobody_waits(network):
     network.accept_last().respond()
     for _ in range(5):
         network.client.get("k")
     assert network.opened == 2 + 4
+
+
+def test_client_that_keeps_no_idle_connections_gets_past_the_spare():
+    network = Network(limits=Limits(idle_max=0))
+    network.abandon_handshake(9)
+    spare, reading = network.accept_last(), network.client.get("k")
+    spare.respond()
+    assert (network.accept_last().respond(), result(reading)) == ("/v3/kv/range", None)
 
 
 def test_failed_spare_lets_the_waiting_calls_connect(network):
@@ -122,6 +188,7 @@ def test_hanging_spare_is_joined_by_another_that_may_reach_another_member(networ
 def test_call_that_stops_waiting_for_a_connection_counts_as_not_sent():
     """The failure detector and the timeout cancel the wait, and may resend a write."""
     slow_start = SlowStart(Clock(), 2, wait_forever)
+    slow_start.record_abandoned_handshake(1)
     waiting = slow_start.wait()
     waiting.cancel()
     with pytest.raises(RequestNotSentError):
@@ -148,6 +215,39 @@ def test_closing_the_client_aborts_the_spare_and_opens_no_other():
     assert (spare.disconnecting, network.opened) == (True, 3)
 
 
+def test_call_that_outlives_the_canceled_one_opens_its_own_connection():
+    network = Network()
+    network.abandon_handshake(0.1)
+    network.client.get("k")
+    network.reactor.advance(0.12)
+    assert network.opened == 2
+    network.reactor.advance(0.01)
+    assert network.opened == 3
+
+
+def test_wait_is_extended_if_a_more_patient_call_is_canceled_meanwhile():
+    clock = Clock()
+    slow_start = SlowStart(clock, 2, wait_forever)
+    slow_start.record_abandoned_handshake(0.1)
+    waiting = slow_start.wait()
+    for seconds in 1, 0.1:
+        slow_start.record_abandoned_handshake(seconds)
+    clock.pump([0.125, 1])
+    assert is_pending(waiting)
+    clock.advance(0.125)
+    assert result(waiting) is None
+
+
+def test_patience_of_an_earlier_slow_start_is_forgotten(network):
+    spare = network.accept_last()
+    spare.respond()
+    network.client.get("k")
+    network.abandon_handshake(0.1)
+    network.client.get("k")
+    network.reactor.advance(0.2)
+    assert network.opened == 2 + 3
+
+
 def test_cancellation_on_an_established_connection_opens_no_spare():
     network = Network()
     network.client.get("k")
@@ -158,5 +258,5 @@ def test_cancellation_on_an_established_connection_opens_no_spare():
 
 def test_cancellation_without_tls_opens_no_spare():
     network = Network("http")
-    cancel(network.client.get("k"))
+    network.abandon_handshake(1)
     assert network.opened == 1
