@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.defer import DeferredList, gatherResults
 
-from kvd.client import BadResponse, NoResponse, OutcomeUnknown
+from kvd.client import BadResponse, NoResponse, OutcomeUnknown, RequestRejected
 from kvd.client.recipes import AmbiguousWrite, Counter, NotANumber
 from kvd.client.recipes import counter as counter_module
 from kvd.client.v3 import PermissionDenied
@@ -180,6 +180,19 @@ def test_waiting_additions_of_separate_objects_share_one_swap(run, client, wire,
     # Earlier releases require one step of the serial for each ID.
     number, serial, *history = store.get("/n").text.split()
     assert (number, serial, len(history)) == ("108", "2", 2)
+
+
+def test_id_that_cannot_be_encoded_fails_only_its_own_addition(run, counter):
+    calls = [counter.add(), counter.add()]
+    with pytest.raises(UnicodeEncodeError):
+        counter.add(operation="\ud800")
+    assert outcomes(run, calls) == [1, 2]
+
+
+def test_id_that_is_too_large_fails_only_its_own_addition(run, counter):
+    calls = [counter.add(operation=it) for it in (None, None, "x" * 2_000_000, None)]
+    first, second, rejected, last = outcomes(run, calls)
+    assert ([first, second, last], rejected) == ([1, 2, 3], RequestRejected)
 
 
 def test_other_keys_and_settings_do_not_share_a_swap(run, client, store):
