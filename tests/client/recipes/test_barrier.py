@@ -146,3 +146,9 @@ def test_canceled_release_is_not_written_for_the_calls_beside_it(
     wire.resume()
     run(blocking)
     assert is_waiting(member, waiting)
+
+
+def test_concurrent_calls_for_different_barriers_are_not_combined(run, client):
+    barriers = [Barrier(client, key) for key in ("/a", "/b")]
+    run(gatherResults([barrier.block() for barrier in barriers]))
+    assert [run(barrier.is_blocked()) for barrier in barriers] == [True, True]

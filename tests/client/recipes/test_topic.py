@@ -108,6 +108,13 @@ def test_burst_of_separate_topic_objects_shares_its_trims(run, client, store, wi
     assert len(wire.methods) <= 20 + 2 * 3
 
 
+def test_concurrent_publishers_trim_each_of_their_topics(run, client, store):
+    store.put_all((f"/{path}/{number}", "") for path in "ab" for number in range(5))
+    topics = [Topic(client, path, retain_max=2) for path in ("/a", "/b")]
+    run(gatherResults([topic.publish("tea") for topic in topics]))
+    assert [len(store.values(path)) for path in ("/a/", "/b/")] == [2, 2]
+
+
 def test_trim_is_finished_after_its_publisher_has_timed_out(
     member, run, client, store, wire
 ):

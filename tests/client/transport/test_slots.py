@@ -150,6 +150,20 @@ def test_request_goes_first_once_it_has_clearly_outlived_the_canceled_one(
     assert [queue.in_flight, queue.respond()] == ["d", expected]
 
 
+def test_short_timeout_does_not_make_the_queue_forget_a_long_one(cluster):
+    queue = Queue(cluster)
+    queue.start("xa")
+    cluster.clock.advance(1)
+    queue.start("b")
+    cluster.clock.advance(1)
+    queue.respond()
+    queue.start("cd")
+    cluster.clock.advance(0.1)
+    queue.calls["a"].cancel()
+    queue.calls["d"].cancel()
+    assert queue.in_flight == "c"
+
+
 def test_burst_that_times_out_together_is_not_sent_one_by_one(cluster):
     client = cluster.client(A, limits=Limits(pending_max=SLOTS))
     calls = [client.get("/k").addTimeout(1, cluster.clock) for _ in range(100)]
