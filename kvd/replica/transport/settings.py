@@ -39,7 +39,8 @@ class PeerSettings:
     :ivar message_bytes_max: the maximum size of an encoded message. Announcing a longer
         one is a protocol violation.
     :ivar connect_seconds: the timeout for connecting and completing the handshake.
-    :ivar ping_seconds: the ping interval on outbound connections.
+    :ivar ping_seconds: the ping interval on outbound connections, except on those that
+        carry a snapshot.
     :ivar silent_pings_max: the number of ping intervals without any data after which
         the connection is dropped. Counting intervals instead of elapsed time keeps a
         local process pause from looking like a peer failure.

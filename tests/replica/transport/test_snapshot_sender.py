@@ -547,3 +547,34 @@ def test_unexpected_exception_while_receiving_aborts_the_snapshot(logged_failure
     assert two.disk.writers[0].state == "aborted"
     assert [item.type for item in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
+
+
+def interrupt_transfer(seconds):
+    """Cut all connections in the middle of a transfer, and then restore them."""
+    cluster, one, two = cluster_with_snapshot()
+    one.transport.send([INSTALL_SNAPSHOT])
+    while not (two.disk.writers and two.disk.writers[0].content):
+        cluster.run(0.0005)
+    assert len(two.disk.writers[0].content) < len(CONTENT)
+    ends = [end for pair in cluster.streams(one, two) for end in pair]
+    for end in ends:
+        end.cut = True
+    cluster.run(seconds)
+    for end in ends:
+        end.cut = False
+        end.read_again()
+    cluster.run(1)
+    return one, two
+
+
+@pytest.mark.parametrize("seconds", [2.5, 14.5])
+def test_snapshot_transfer_survives_silence_below_its_timeout(seconds):
+    one, two = interrupt_transfer(seconds)
+    assert one.events.snapshots == [(2, True)]
+    assert [writer.content for writer in two.disk.writers] == [CONTENT]
+
+
+def test_snapshot_transfer_aborts_on_both_sides_after_longer_silence():
+    one, two = interrupt_transfer(15.5)
+    assert one.events.snapshots == [(2, False)]
+    assert two.disk.writers[0].state == "aborted"
