@@ -60,6 +60,7 @@ COUNTED = (
     "wal_read",
     "states_compared",
     "transfer_completed",
+    "handover",
     "add_learner",
     "add_voter",
     "read_replica",

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.errors import PeerError
+from kvd.errors import PeerError, RpcDeclined
 
 if TYPE_CHECKING:
     from tests.simulator.network import Endpoint, Network, SimulatedTransport
@@ -87,8 +87,7 @@ class SimulatedRpc:
         self._is_finished = True
         if isinstance(result, bytes):
             self.response.callback(result)
+        elif result is None:
+            self.response.errback(PeerError("the connection was lost"))
         else:
-            why = "the connection was lost"
-            if result is not None:
-                why = result.getErrorMessage()
-            self.response.errback(PeerError(why))
+            self.response.errback(RpcDeclined(result.getErrorMessage()))

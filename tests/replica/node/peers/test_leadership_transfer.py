@@ -257,15 +257,33 @@ def test_leader_does_not_resign_in_favor_of_the_follower_that_needs_the_snapshot
 
 
 @pytest.mark.slow
+@pytest.mark.source_only("patches compiled code")
 def test_failed_transfer_for_a_followers_snapshot_is_retried_soon(log_lines):
     cluster = FakeCluster(3, memory_log_bytes=2000).start()
     leader = cluster.leader
-    health = leader.node._disk_health
-    transfer, health._transfer = health._transfer, lambda _: succeed(False)
+    leadership = leader.node.leadership
+    transfer, leadership.transfer = leadership.transfer, lambda _: succeed(False)
     late = strand_follower(cluster, without_space=[leader])
     cluster.run(5.0)
     assert cluster.leader is leader
-    health._transfer = transfer
+    leadership.transfer = transfer
     cluster.run(20.0)
     assert late.v2.index == leader.v2.index
     assert sum("a follower cannot catch up" in line for line in log_lines) == 1
+
+
+@pytest.mark.parametrize(
+    ("fields", "successor"),
+    [
+        ({}, 2),
+        ({"match": 5}, 2),  # The rest is in flight.
+        ({"match": 5, "next": 6}, 3),
+        ({"writable": False}, 3),
+        ({"state": "snapshot"}, 3),
+        ({"recently_active": False}, 3),
+    ],
+)
+def test_voter_that_avoids_leadership_yields_only_to_a_healthy_one(fields, successor):
+    status = status_of(other(2, **fields), other(3), other(4, match=8), other(5))
+    assert choose_successor(status, avoiding=[3, 4]) == successor
+    assert choose_writable_successor(status, [3, 4], can_save=True) == successor
