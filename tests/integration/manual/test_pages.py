@@ -40,6 +40,7 @@ FOLLOWED = (
     ("docs/operations/running-a-member.rst", ""),
     ("docs/operations/cluster-setup.rst", "Starting a new cluster"),
     ("docs/operations/high-availability.rst", ""),
+    ("docs/operations/multiple-sites.rst", ""),
     ("docs/operations/upgrades.rst", ""),
     ("docs/operations/backup.rst", ""),
     ("docs/operations/access-control.rst", ""),
