@@ -63,6 +63,9 @@ class FakeTransport:
             document = json.dumps(document).encode()
         return EndpointResponse(endpoint.url, status, {}, document)
 
+    def close_idle_connections(self, url):
+        """Do nothing, because there are no connections."""
+
 
 def _connect(context, _sync):
     """Return a single-endpoint cluster that uses ``context.transport``."""
