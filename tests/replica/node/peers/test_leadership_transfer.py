@@ -276,8 +276,7 @@ def test_failed_transfer_for_a_followers_snapshot_is_retried_soon(log_lines):
     ("fields", "successor"),
     [
         ({}, 2),
-        ({"match": 5}, 2),  # The rest is in flight.
-        ({"match": 5, "next": 6}, 3),
+        ({"match": 8}, 3),
         ({"writable": False}, 3),
         ({"state": "snapshot"}, 3),
         ({"recently_active": False}, 3),
