@@ -26,6 +26,7 @@ _POLL_SECONDS: Final = 0.05
 _NOT_LEADER: Final = "not leader"
 _TOO_LONG: Final = "transfer took too long"
 _V2_ROOT_REQUIRED: Final = "v2 authentication is enabled"
+_SICK_TARGET_HINT: Final = "that member may be down, slow or behind; run kvctl status"
 
 
 def transfer_leadership(membership: MembershipClient, target: Member) -> None:
@@ -122,7 +123,12 @@ def _raise_if_attempted(error: AllEndpointsFailed, target: Member) -> None:
     if _TOO_LONG in str(error):
         raise CommandError(
             f"{target.display_name} did not take over within the election timeout",
-            hint="it may be down, slow or behind; run kvctl status",
+            hint=_SICK_TARGET_HINT,
         ) from None
-    if not error.failures[0].verdict.allows_retry(idempotent=False):
-        raise error
+    failure = error.failures[0]
+    if not failure.verdict.allows_retry(idempotent=False):
+        # etcd does not respond at all if the target is down.
+        raise CommandError(
+            f"{failure.endpoint}: {failure}; {target.display_name} may still take over",
+            hint=_SICK_TARGET_HINT,
+        ) from None

@@ -58,7 +58,7 @@ def test_request_with_an_unknown_outcome_is_not_repeated():
     lost = EndpointFailed(URL, "connection reset", verdict=Verdict.UNKNOWN)
     result = run("move-leader m2", *DIRECT, leader(1), lost)
     assert result.status != 0
-    assert "connection reset" in result.err
+    assert "connection reset; m2 may still take over" in result.err
 
 
 def test_success_is_not_reported_if_another_member_wins():
