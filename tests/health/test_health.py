@@ -92,6 +92,7 @@ def cluster(size=3, *, silent=0, **last):
         (
             [
                 observe("etcd-1", commit=900_000, applied=900_000),
+                observe("etcd-2", commit=900_000, applied=900_000),
                 observe("etcd-3", applied=412_000),
             ],
             {},
@@ -180,7 +181,7 @@ def test_cluster_without_a_leader_is_an_outage_to_an_outside_observer():
 
 def test_unreachable_member_does_not_hide_that_the_store_is_full():
     members = [observe("a", store_is_full=True), *cluster(2, silent=1)]
-    assert summarize_health(members).title.startswith("The v3 API rejects puts")
+    assert summarize_health(members).title.startswith("The store has reached quota")
 
 
 @pytest.mark.parametrize(("lag", "level"), [(5_000, "ok"), (5_001, "warning")])

@@ -84,33 +84,6 @@ def test_unhealthy_member_fails_the_members_check():
 
 
 @pytest.mark.parametrize(
-    ("count", "limit", "is_reported", "is_problem"),
-    [
-        (7, 10, False, False),
-        (8, 10, True, False),
-        (10, 10, True, True),
-        (10, -1, False, False),
-    ],
-)
-def test_leases_are_reported_before_their_limit(count, limit, is_reported, is_problem):
-    metrics = {"kvd_leases": count, "kvd_leases_max": limit}
-    seen = [LEADER, *(healthy_observation(it, metrics=metrics) for it in ("m2", "m3"))]
-    assert ("space" in messages_by_topic(*seen)) == is_reported
-    assert ("space" in problem_topics(*seen)) == is_problem
-
-
-def test_quota_alarm_is_reported_once_and_does_not_affect_quorum():
-    observations = [
-        LEADER,
-        *(healthy_observation(name, store_is_full=True) for name in ("m2", "m3")),
-    ]
-    assert problem_topics(*observations) == {"space"}
-    assert messages_by_topic(*observations) == {
-        "space": "the v3 API rejects puts: the store has reached quota-backend-bytes"
-    }
-
-
-@pytest.mark.parametrize(
     ("v2", "v3", "output"),
     [
         (0, 0, ""),

@@ -83,3 +83,22 @@ def test_aborted_transfer_appends_nothing_after_the_leaders_removal():
     assert leader.log.last == leader.raft.membership.leaving_index
     rejection = leader.raft.validate_config_change(ConfigChange(REMOVE, 2))
     assert rejection is ConfigChangeRejection.PENDING
+
+
+def test_lag_is_the_time_that_a_follower_takes_to_save_a_committed_entry():
+    network = Network([1, 2, 3])
+    leader = network.elect(1)
+
+    def lags_after(ticks):
+        network.tick(count=ticks)
+        return {it.member_id: it.lag_ticks for it in leader.raft.status().progress}
+
+    network[2].saves_at_once = False
+    assert lags_after(8) == {2: 0, 3: 0}  # Without writes, nobody is behind.
+    leader.propose(b"a")
+    network.settle()
+    assert lags_after(8) == {2: 7, 3: 0}
+    network[2].saves_at_once = True
+    network[2].saved()
+    network.settle()
+    assert lags_after(3) == {2: 0, 3: 0}
