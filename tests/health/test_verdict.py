@@ -49,6 +49,10 @@ SNAPSHOT = lag(0) | {"kvd_follower_receiving_snapshot{To=am3}": 1}
         {"kvd_limit_reached_age_seconds{limit=a}": 900},
         {"kvd_ready{check=memory}": 1, "kvd_cluster_size": 3},
         {"kvd_storage_job_seconds": 1},
+        {
+            "kvd_certificate_days_left{file=a}": 7,
+            "kvd_certificate_renewal_due{file=a}": 0,
+        },
         {increase("leader-changes", 15): 3},
         {increase("peer-disconnections", 30, "am2"): 4},
         {increase("failed-proposals", minutes): 50 for minutes in (2, 4, 6)},

@@ -16,6 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 from kvd.base.histogram import Histogram
 from kvd.errors import invariant
 from kvd.frontend.metrics.table import PROCESS, MetricDescription
+from kvd.net.certificate_validity import FileExpiry
 
 _TOTAL = "_total"
 
@@ -105,6 +106,13 @@ def resource_limit_samples(limits: Mapping[str, tuple[int, int]]) -> Iterator[Sa
     for option, (used, limit) in limits.items():
         yield Sample("kvd_limit_used", used, (option,))
         yield Sample("kvd_limit", limit, (option,))
+
+
+def certificate_samples(files: Iterable[FileExpiry]) -> Iterator[Sample]:
+    """Yield the days left of each TLS file, and whether it is due for renewal."""
+    for file in files:
+        yield Sample("kvd_certificate_days_left", file.days_left, (file.option,))
+        yield Sample("kvd_certificate_renewal_due", file.is_due, (file.option,))
 
 
 class ProcessMetricsCollector(Collector):

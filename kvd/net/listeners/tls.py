@@ -19,12 +19,14 @@ from kvd.base.process.key_files import read_key_file
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
+from kvd.net.certificate_validity import FileExpiry
+from kvd.net.client_core import CERTIFICATE_WARN_DAYS
 from kvd.net.hosts import CONNECT_SECONDS
 from kvd.net.listeners.listeners import endpoint
 from kvd.net.tls.certificates import BOTH, issue
 from kvd.net.tls.material import days_left, utc_now
 from kvd.net.tls.port import TlsPort
-from kvd.net.tls.rotation import WARN_DAYS, CertificateReloader
+from kvd.net.tls.rotation import CertificateReloader
 from kvd.net.tls.settings import TlsSettings, tls_settings
 
 # The validity of a self-signed certificate in days, as in etcd.
@@ -146,11 +148,8 @@ class TlsManager:
         ports = (self.client, self.peer)
         return max((port.pending_handshake_count, port.pending_max) for port in ports)
 
-    def certificate_days_left(self) -> tuple[tuple[str, float], ...]:
-        """
-        Return the days until the first certificate in each TLS file expires, paired
-        with the name of the file's option.
-        """
+    def certificate_days_left(self) -> tuple[FileExpiry, ...]:
+        """Return when the certificates in each TLS file expire."""
         return self._rotation.days_left()
 
     def connect(
@@ -189,7 +188,10 @@ class TlsManager:
                 # Do not renew a certificate that an operator has put in place of the
                 # generated one.
                 continue
-            if days_left(own.not_valid_after_utc, now=self._now()) <= WARN_DAYS:
+            if (
+                days_left(own.not_valid_after_utc, now=self._now())
+                <= CERTIFICATE_WARN_DAYS
+            ):
                 try:
                     # Reuse the key, so that only one file changes and the certificate
                     # always matches the key.

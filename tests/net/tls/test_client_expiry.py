@@ -1,8 +1,10 @@
 """Which client certificates a member reports as expiring."""
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from kvd.net.tls import client_expiry
 from kvd.net.tls.certificates import issue
@@ -26,6 +28,7 @@ CASES = {
     "renewed with a short lifetime": ([(350, 0, 365), (355, 355, 1)], 355.95, False),
     "gone and expired": ([(1, 0, 365)], 366, False),
     "short-lived": ([(0.7, 0, 1)], 0.7, False),
+    "hourly, and used until its end": ([(0.04, 0, 1 / 24)], 0.04, False),
     "short-lived, on an old connection": ([(1, 0, 90)], 89, False),
     "short-lived and overdue": ([(1, 0, 90), (85, 0, 90)], 85, True),
     "one host was missed": (
@@ -59,3 +62,12 @@ def test_only_long_lived_clients_displace_the_longest_unseen_one(monkeypatch):
         clients.record(certificate(0, 365, name), day(1))
     clients.record(certificate(1, 1, "short-lived"), day(1))
     assert [*clients.expiring(day(355), [])] == ["a", "c"]
+
+
+def test_certificate_from_the_year_0_is_recorded():
+    start = datetime(2050, 1, 1, tzinfo=UTC)  # From 2050, years have four digits.
+    der = issue(None, "web", now=start, days=9, not_before=start).certificate
+    patched = der.public_bytes(Encoding.DER).replace(b"20500101", b"00000101")
+    clients = ClientExpiry()
+    clients.record(x509.load_der_x509_certificate(patched), start)
+    assert [*clients.expiring(start, [])] == ["web"]

@@ -12,6 +12,8 @@ from cryptography.hazmat.primitives import serialization
 
 from kvd.base.process.key_files import FILE_BYTES_MAX, read_key_file
 from kvd.errors import ConfigError
+from kvd.net.certificate_names import display_name
+from kvd.net.certificate_validity import is_due_for_renewal
 from kvd.net.tls.certificates import CLIENT, revoke
 from kvd.net.tls.contexts import inbound_context, outbound_context
 from kvd.net.tls.material import read_material
@@ -218,7 +220,9 @@ def test_truncated_or_corrupt_tls_files_raise_only_config_error(certificates, se
             material = read_material(settings, files.__getitem__)
             inbound_context(settings, material)
             outbound_context(settings, material)
-            material.expiry_dates()
+            for certificate in material.certificates:
+                display_name(certificate)
+                is_due_for_renewal(certificate, NOW)
         except ConfigError as error:
             lines += error.problems
     assert len(lines) > 75

@@ -9,6 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
+from kvd.net.certificate_names import display_name
 from kvd.net.tls import rotation
 from kvd.net.tls.certificates import revoke
 from kvd.net.tls.rotation import CertificateReloader
@@ -35,8 +36,8 @@ class ReloaderHarness:
             interval_seconds=10,
         )
 
-    def renew(self, name, *, days=100):
-        issued = self.certificates.issue(name, hosts=["localhost"], days=days)
+    def renew(self, name, *, days=100, **others):
+        issued = self.certificates.issue(name, hosts=["localhost"], days=days, **others)
         self.certificates.add("server", issued)
 
     def connect(self, name, *, days, **others):
@@ -71,9 +72,9 @@ def test_changed_tls_files_are_reloaded_within_the_polling_interval(harness):
     harness.lines.clear()
     harness.renew("renewed")
     harness.clock.advance(9)
-    assert harness.port.material.expiry_dates()[0][0] == "server"
+    assert display_name(harness.port.material.chain[0]) == "server"
     harness.clock.advance(1)
-    assert harness.port.material.expiry_dates()[0][0] == "renewed"
+    assert display_name(harness.port.material.chain[0]) == "renewed"
     assert harness.lines[0] == (
         "info: client TLS: reloaded the certificate files; new connections will use "
         "them"
@@ -84,7 +85,7 @@ def test_explicit_reload_takes_effect_immediately(harness):
     harness.rotation.start()
     harness.renew("renewed")
     harness.rotation.reload()
-    assert harness.port.material.expiry_dates()[0][0] == "renewed"
+    assert display_name(harness.port.material.chain[0]) == "renewed"
 
 
 def test_invalid_files_are_logged_once_and_not_used(harness):
@@ -99,7 +100,7 @@ def test_invalid_files_are_logged_once_and_not_used(harness):
             "still using the previously loaded files"
         )
     ]
-    assert harness.port.material.expiry_dates()[0][0] == "server"
+    assert display_name(harness.port.material.chain[0]) == "server"
     harness.renew("renewed")
     harness.clock.advance(10)
     harness.certificates.put("server.key", b"rubbish")
@@ -109,7 +110,7 @@ def test_invalid_files_are_logged_once_and_not_used(harness):
 
 def test_expiry_within_30_days_is_warned_about_daily(harness):
     harness.certificates.put("ca.pem", harness.certificates.ca.certificate_pem)
-    harness.renew("renewed", days=30.9)
+    harness.renew("renewed", days=30.9, not_before=NOW - timedelta(days=300))
     harness.rotation.start()
     about = [line for line in harness.lines if "renewed" in line]
     assert about == []
@@ -119,6 +120,15 @@ def test_expiry_within_30_days_is_warned_about_daily(harness):
         f"warn: client TLS: the certificate of renewed expires in {days} days"
         for days in (29, 28)
     ]
+
+
+def test_short_lived_certificate_is_due_only_in_the_last_fifth_of_its_life(harness):
+    harness.renew("renewed", days=7)
+    harness.rotation.start()
+    for days, is_due in ((5, False), (1, True)):
+        harness.clock.pump([DAY] * days)
+        assert harness.rotation.days_left()[0].is_due == is_due
+        assert any("renewed expires" in line for line in harness.lines) == is_due
 
 
 def test_expired_certificate_is_logged(harness):
@@ -145,7 +155,7 @@ def test_expiring_crl_is_logged(harness):
 
 
 def test_days_until_expiry_uses_the_earliest_expiry_date_in_each_file(harness):
-    (own, days), (trusted, more) = harness.rotation.days_left()
+    (own, days, _), (trusted, more, _) = harness.rotation.days_left()
     assert (own, trusted) == ("cert-file", "trusted-ca-file")
     assert 4.9 < days < 5.1
     assert 9.9 < more < 10.1
@@ -155,7 +165,7 @@ def test_expiring_client_is_in_the_gauge_until_it_renews(harness):
     harness.connect("billing", days=10)
     harness.connect("stranger", days=1, authority=harness.certificates.other_ca)
     assert harness.rotation.days_left()[2:] == (
-        ("client-certificate", pytest.approx(10, abs=0.1)),
+        ("client-certificate", pytest.approx(10, abs=0.1), True),
     )
     harness.connect("billing", days=364)
     assert harness.rotation.days_left()[2:] == ()

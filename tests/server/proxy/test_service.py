@@ -14,6 +14,8 @@ from twisted.python.failure import Failure
 from kvd.base.process.descriptors import ConnectionLimits
 from kvd.config import Config
 from kvd.errors import ConfigError, KvdError
+from kvd.net.tls.certificates import issue
+from kvd.net.tls.material import utc_now
 from kvd.server.proxy.service import ProxyService
 from tests.server.harness import Process as MemberProcess
 from tests.server.harness import Reactor, Worker, recording_log
@@ -221,6 +223,17 @@ def test_client_connections_are_limited_by_the_file_descriptor_limit(harness):
     assert harness.client().state == "open"
     assert harness.client() is None
     harness.stop()
+
+
+def test_metrics_report_the_expiry_of_the_peer_certificate(harness, tmp_path):
+    issued = issue(None, "proxy", now=utc_now(), days=5)
+    (certificate := tmp_path / "peer.pem").write_bytes(issued.certificate_pem)
+    (key := tmp_path / "peer.key").write_bytes(issued.key_pem)
+    files = {"peer_cert_file": str(certificate), "peer_key_file": str(key)}
+    harness.start(attrs.evolve(CONFIG, **files)).send_member_list()
+    page = harness.probe(b"/metrics")
+    harness.stop()
+    assert '\nkvd_certificate_days_left{file="peer-cert-file"} 4.9' in page
 
 
 def test_metrics_report_forwarded_connections(harness):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from cryptography.hazmat.primitives.serialization import (
@@ -79,8 +79,13 @@ def test_certificate_check_reports_nothing_when_no_tls_files_are_configured():
     ],
 )
 def test_certificate_expiry_is_reported_in_days(files, days, level, words):
-    found = findings(files(issue(CA, "ann", now=NOW, days=days)))
+    start = NOW - timedelta(days=200)
+    found = findings(files(issue(CA, "ann", now=NOW, days=days, not_before=start)))
     assert (found[0].level, words in found[0].message) == (level, True)
+
+
+def test_new_short_lived_certificate_is_not_reported(files):
+    assert findings(files(issue(CA, "ann", now=NOW, days=7)))[0].level is Level.OK
 
 
 def test_certificate_that_is_not_yet_valid_is_reported_as_a_problem(files):
