@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 
 import attrs
@@ -11,7 +12,12 @@ from kvd.base.gocompat.strings import printable
 FILE_BYTES_MAX = 64 << 10
 """The size limit of a configuration file."""
 
+SECRET_OPTIONS = frozenset({"auth-token", "discovery-password", "discovery-user"})
+"""The options whose values can contain a password, and are never quoted."""
+
 _LOGGED_CHARS_MAX = 100
+# A shorter piece of a password is not hidden, because it would match ordinary words.
+_HIDDEN_PIECE_CHARS_MIN = 4
 
 
 @attrs.frozen
@@ -49,13 +55,32 @@ def format_problem(
     setting = given.get(source or option)
     if setting is None:
         return f"{option}: {message}"
+    if (source or option) in SECRET_OPTIONS:
+        return f"{option}: {message} ({setting.where})"
+    if credentials := _credentials_in(setting.text):
+        message = message.replace(f"{credentials}@", "...@")
+        # A parser that splits the value inside the password quotes a piece of it.
+        for piece in re.split(r"[\s,/?#@:=]", credentials.partition(":")[2]):
+            if len(piece) >= _HIDDEN_PIECE_CHARS_MIN:
+                message = message.replace(piece, "...")
     return f"{option}: {message} (got {quote_for_log(setting.text)}, {setting.where})"
 
 
+def _credentials_in(text: str) -> str:
+    """
+    Return the ``user:password`` of a URL that need not be valid, or else "".
+
+    A password may contain any character, so this extends to the last ``@``.
+    """
+    before = text.rpartition("@")[0]
+    start, scheme, _ = before.partition("@")[0].rpartition("://")
+    credentials = before[len(start + scheme) :]
+    return credentials if scheme or ":" in credentials else ""
+
+
 def quote_for_log(text: str) -> str:
-    """Quote and truncate text for a log message, and escape its control characters."""
-    start, scheme, rest = text.partition("s3://")
-    if "@" in rest:  # Hide credentials that were put into an S3 URL by mistake.
-        text = f"{start}{scheme}...@{rest.rpartition('@')[2]}"
+    """Quote and truncate text for a log message, without the credentials of a URL."""
+    if credentials := _credentials_in(text):
+        text = text.replace(f"{credentials}@", "...@")
     cut = text if len(text) <= _LOGGED_CHARS_MAX else text[:_LOGGED_CHARS_MAX] + "..."
     return f'"{printable(cut)}"'
