@@ -363,3 +363,21 @@ def test_each_young_generation_collection_scans_only_part_of_a_large_heap():
 def test_embedded_member_does_not_publish_the_command_line_of_its_host():
     """The member cannot know which of another program's flags are secret."""
     assert Embedded().command_line == ()
+
+
+@pytest.mark.parametrize(("waited", "blames_cpu"), [(0.9, True), (0.1, False)])
+def test_watchdog_blames_the_cpu_only_if_the_thread_waited_for_it(
+    log_lines, waited, blames_cpu
+):
+    clock = Clock()
+    watchdog = StallWatchdog(
+        clock=clock,
+        interval_seconds=0.1,
+        limit_seconds=0.25,
+        cpu_wait_seconds=iter([50, 50 + waited]).__next__,
+    )
+    watchdog.start()
+    clock.advance(1.1)
+    watchdog.stop()
+    (line,) = log_lines
+    assert ("check the CPU limit" in line) == blames_cpu
