@@ -20,13 +20,18 @@ from kvd.cli.kvctl.commands.move.records import EndMarker, Header, Record, encod
 from kvd.cli.kvctl.commands.move.v2_store import V2Store, normalize_prefix
 from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.connection.transport import error_text
-from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.errors import CommandError, is_compacted
 from kvd.cli.kvctl.progress import ProgressCallback, progress_bar
 from kvd.client import BadResponse
 
 LEASES_MAX: Final = 100_000
 """Maximum number of lease TTLs that an export caches to avoid repeated queries."""
 _PROGRESS_EVERY_RECORDS: Final = 1000
+_COMPACTED_HINT: Final = (
+    "an export reads one revision, and a busy store that is nearly full keeps little "
+    "history; export smaller parts with --prefix, raise quota-backend-bytes, or use "
+    "kvctl backup, which a compaction does not disturb"
+)
 
 Write = Callable[[bytes], object]
 
@@ -54,7 +59,12 @@ def run(context: Context) -> None:
         _open_output(context, context.args[0]) as write,
         progress_bar(context, "export", None) as advance,
     ):
-        count, lossy = end.run(_write_records(write, header, records, advance))
+        try:
+            count, lossy = end.run(_write_records(write, header, records, advance))
+        except CommandError as failure:
+            if is_compacted(failure):
+                failure.hint = _COMPACTED_HINT
+            raise
     context.warn(
         f"kvctl: exported {count} records under {header.prefix or 'the root'} at "
         f"index {header.index}"

@@ -40,6 +40,18 @@ def test_paged_listing_reads_every_page_at_the_revision_of_the_first_page():
     assert pages.sent == [(b"/", 0), (b"/a\0", 7), (b"/b\0", 7)]
 
 
+def test_paged_listing_continues_at_the_latest_revision_after_a_compaction():
+    class CompactingGateway(PagingGateway):
+        def call(self, method, message, *, reads):
+            if message["revision"] == 7:
+                raise CommandError("required revision has been compacted")
+            return super().call(method, message, reads=reads)
+
+    pages = CompactingGateway("/a", "/b", "/c")
+    assert list(scan_prefix(pages, b"/", values=True)) == pages.kvs
+    assert pages.sent == [(b"/", 0), (b"/a\0", 0), (b"/b\0", 8)]
+
+
 @pytest.mark.parametrize(
     ("prefix", "end"),
     [(b"/a/", b"/a0"), (b"a\xff\xff", b"b"), (b"\xff", b"\0"), (b"", b"\0")],

@@ -1,0 +1,6 @@
+"""
+``kvctl du``: shows which key prefixes fill the store.
+
+``scans`` reads the size of each key, ``prefixes`` ranks them, and ``command`` prints
+the result. All of it runs in the client, so it also works with etcd.
+"""

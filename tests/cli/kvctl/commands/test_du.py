@@ -1,0 +1,94 @@
+"""Compares the prefixes that ``kvctl du`` reports with a plain count."""
+
+import json
+import random
+import tracemalloc
+
+import pytest
+
+from kvd.cli.kvctl.commands.du.prefixes import SHARE_MIN, Usage, rank_prefixes
+from kvd.cli.kvctl.commands.du.scans import split_v2_nodes
+from kvd.cli.kvctl.errors import InvalidResponse
+
+
+@pytest.mark.parametrize("seed", range(100))
+def test_each_row_counts_exactly_the_keys_of_its_prefix(seed):
+    choose = random.Random(seed)
+    parts = [b"/", b":", b"a", b"b", b"word", b"\xff", b"\0"]
+    names = {
+        b"".join(choose.choices(parts, k=choose.randint(1, 6)))
+        for _ in range(choose.randint(1, 200))
+    }
+    keys = [Usage(name, choose.choice([1, 1, 1, 500])) for name in sorted(names)]
+
+    def usage_of(prefix):
+        sizes = [key.size_bytes for key in keys if key.prefix.startswith(prefix)]
+        return Usage(prefix, sum(sizes), len(sizes))
+
+    total, *rows = (row.usage for row in rank_prefixes(keys))
+    assert total == usage_of(b"")
+    assert len(set(rows)) == len(rows)
+    assert all(row in keys or row == usage_of(row.prefix) for row in rows)
+    assert {key for key in keys if key.is_heavy(total)} <= set(rows)
+    for name in names:
+        size = usage_of(name[: name.rfind(b"/") + 1]).size_bytes
+        is_shown = size in {row.size_bytes for row in (total, *rows)}
+        assert is_shown or size <= SHARE_MIN * total.size_bytes
+
+
+def outline(*groups):
+    """Rank 1,000 numbered keys for each pair of a prefix and a size."""
+    keys = [
+        Usage(b"%b%03d" % (it, n), size) for it, size in groups for n in range(1000)
+    ]
+    return [(row.depth, row.usage.prefix) for row in rank_prefixes(sorted(keys))]
+
+
+def test_prefixes_are_nested_and_the_largest_comes_first_without_their_counters():
+    assert outline((b"/app/a:", 1), (b"/app/b:", 9), (b"/z/", 20)) == [
+        (0, b""),
+        (1, b"/"),
+        (2, b"/z/"),
+        (2, b"/app/"),
+        (3, b"/app/b:"),
+        (3, b"/app/a:"),
+    ]
+
+
+def test_heavy_prefix_is_found_without_any_separator():
+    assert outline((b"a", 1), (b"b", 99)) == [(0, b""), (1, b"b")]
+
+
+def test_small_key_that_is_written_often_is_shown():
+    keys = [Usage(b"k%03d" % n, 100, 1, 1) for n in range(500)]
+    hot = Usage(b"status", 1, 1, 9000)
+    assert hot in [row.usage for row in rank_prefixes([*keys, hot])]
+
+
+def test_empty_store_has_only_a_total():
+    assert rank_prefixes([]) == [(0, Usage(b"", 0, 0))]
+
+
+def test_memory_is_bounded_although_every_key_is_long_and_heavy_when_it_is_read():
+    keys = (Usage(b"%04d" % n + bytes(20_000), int(1.1**n)) for n in range(5000))
+    tracemalloc.start()
+    rank_prefixes(keys)
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak < 2 << 20
+
+
+@pytest.mark.parametrize("chunk_bytes", [1, 7, 1000])
+def test_v2_nodes_are_split_wherever_chunks_end_and_whatever_values_contain(
+    chunk_bytes,
+):
+    nodes = [{"key": "/a", "value": '{"key":"/fake"}{'}, {"key": "/b", "value": "\\"}]
+    document = {"action": "get", "node": {"dir": True, "nodes": nodes}}
+    text = json.dumps(document, separators=(",", ":")).encode()
+    chunks = (text[at : at + chunk_bytes] for at in range(0, len(text), chunk_bytes))
+    assert [node[:4] for node in split_v2_nodes(chunks)] == [b'"/a"', b'"/b"']
+
+
+def test_page_of_another_server_is_not_taken_for_an_empty_v2_store():
+    with pytest.raises(InvalidResponse):
+        list(split_v2_nodes([b"<html>"]))
