@@ -84,7 +84,7 @@ def test_history_is_told_from_live_data(start):
 @pytest.mark.parametrize("implementation", Implementation)
 def test_both_apis_are_ranked(start, implementation):
     require(implementation is Implementation.KVD or not missing_tools("etcd"), "etcd")
-    member = start(implementation)
+    member = start(implementation, **{"enable-grpc-gateway": True})
     for api, command in (("2", "set"), ("3", "put")):
         for key, size in {"/a/1": 9000, "/a/2": 9000, "/a-b": 1, "/c/1": 1}.items():
             assert not kvctl(member, "--api", api, command, key, '"' * size).status
