@@ -38,6 +38,8 @@ def check_readiness(observations: Sequence[Observation]) -> Iterator[Finding]:
     for seen in observations:
         name = seen.member.display_name
         checks = seen.metric_by_label("kvd_ready", "check") if seen.is_healthy else {}
+        if checks.get("published") == 0:
+            checks.pop("peers", None)  # It is not run before then.
         for check, has_passed in checks.items():
             if not has_passed and check not in REPORTED_ELSEWHERE:
                 # A member of a later release may have checks that are unknown here.

@@ -106,10 +106,16 @@ def _check_flapping(observations: Sequence[Observation]) -> Iterator[Finding]:
 
 def _check_leader_changes(observations: Sequence[Observation]) -> Iterator[Finding]:
     """Report more leader changes than a rolling restart can cause."""
-    counts = (_increases(seen, "leader-changes")[0] for seen in observations)
-    count = max(counts, default=0.0)
+    count, name = max(
+        (
+            (_increases(seen, "leader-changes")[0], seen.member.display_name)
+            for seen in observations
+        ),
+        default=(0.0, ""),
+    )
     voters = sum(not seen.is_learner for seen in observations)
     if count >= _LEADER_CHANGES_MIN and count > voters:
-        message = f"the leader has changed {count:.0f} times in the last 15 minutes"
+        # A member that is cut off again and again counts the same leader each time.
+        message = f"{name} lost or changed its leader {count:.0f} times in 15 minutes"
         is_urgent = count >= _URGENT_LEADER_CHANGES_MIN
         yield Finding(Level.WARNING, "elections", message, _FIND_THE_DELAY, is_urgent)

@@ -167,3 +167,16 @@ def test_corrupt_alarm_is_named_and_no_member_is_to_be_started_or_forced():
 def test_readiness_check_of_a_later_release_is_reported_too():
     summary = summarize_health(cluster({"kvd_ready{check=novel}": 0}))
     assert summary.title == "m1 is not ready: the check novel fails."
+
+
+def test_member_that_runs_but_is_cut_off_is_not_to_be_restarted():
+    cut_off = healthy_observation("m3", healthy=False)
+    assert "restart" not in str(
+        complaints(cluster({}, healthy_observation("m2"), cut_off))
+    )
+
+
+def test_peer_connections_are_not_blamed_before_a_member_has_caught_up():
+    checks = {"kvd_ready{check=published}": 0, "kvd_ready{check=peers}": 0}
+    (complaint,) = complaints(cluster(checks))
+    assert "has not caught up" in complaint

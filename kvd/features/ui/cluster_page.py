@@ -27,6 +27,7 @@ from kvd.frontend.admin.member_context import MemberContext
 from kvd.health.findings import Finding, Level, problem, warning
 from kvd.health.formatting import capitalize_sentence
 from kvd.health.health import HealthSummary, check_cluster
+from kvd.health.observations import catch_up_progress
 from kvd.health.quorum import NOT_REACHED
 
 # Positions in the result of an earlier poll.
@@ -145,7 +146,7 @@ class ClusterPage:
             "members": len(overview.records),
             # No member is healthy without a leader, so show how many could elect one.
             "healthy": sum(
-                seen.is_healthy
+                seen.is_healthy and not catch_up_progress(seen, overview.observations)
                 if leader
                 else seen.is_reachable and not seen.disk_problem
                 for seen in overview.observations
