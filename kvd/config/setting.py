@@ -18,6 +18,7 @@ SECRET_OPTIONS = frozenset({"auth-token", "discovery-password", "discovery-user"
 _LOGGED_CHARS_MAX = 100
 # A shorter piece of a password is not hidden, because it would match ordinary words.
 _HIDDEN_PIECE_CHARS_MIN = 4
+_SEPARATOR = re.compile(r"[\s,/?#@:=]")
 
 
 @attrs.frozen
@@ -60,7 +61,7 @@ def format_problem(
     if credentials := _credentials_in(setting.text):
         message = message.replace(f"{credentials}@", "...@")
         # A parser that splits the value inside the password quotes a piece of it.
-        for piece in re.split(r"[\s,/?#@:=]", credentials.partition(":")[2]):
+        for piece in _SEPARATOR.split(credentials.partition(":")[2]):
             if len(piece) >= _HIDDEN_PIECE_CHARS_MIN:
                 message = message.replace(piece, "...")
     return f"{option}: {message} (got {quote_for_log(setting.text)}, {setting.where})"
