@@ -120,6 +120,16 @@ def test_memory_is_bounded_if_large_values_follow_tiny_ones(start, api):
     assert peak < 3 * PAGE_BYTES_MAX
 
 
+def test_member_without_a_quorum_is_read_with_a_warning(make_cluster):
+    member, other = make_cluster(2)
+    put(member, b"v", "/a")
+    assert not kvctl(member, "du").err
+    other.kill()
+    member.wait_until_leaderless()
+    result = run_kvctl("--endpoints", member.url, "du")
+    assert ("/a" in result.out, "may be stale" in result.err) == (True, True)
+
+
 def test_user_sees_only_the_prefixes_that_it_may_read(start):
     member = start(**{"bcrypt-cost": 4})
     put(member, b"v", "/own/a", "/other/a")

@@ -40,7 +40,7 @@ def run_v3(context: Context) -> None:
     gateway = connect_gateway(context)
     prefix = context.args[0] if context.args else ""
     with progress_bar(context, "du", None) as progress:
-        rows = rank_prefixes(scan_v3(gateway, as_bytes(prefix), progress))
+        rows = rank_prefixes(scan_v3(gateway, as_bytes(prefix), progress, context.warn))
     store = read_store_sizes(gateway.cluster)
     _print_report(context, rows, store)
     if not prefix and _is_unexplained(store.get("v2_bytes", 0), rows):
