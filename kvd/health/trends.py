@@ -33,7 +33,7 @@ _URGENT_LEADER_CHANGES_MIN: Final = 10
 _CONTENDED_SECONDS_MAX: Final = 300
 _THROTTLED_MAX: Final = 600
 _FIND_THE_DELAY: Final = (
-    "check the disks, the network between the members and their CPU, in that order"
+    "check the disks, the network between the members, and their CPU"
 )
 
 
@@ -105,7 +105,7 @@ def _check_flapping(observations: Sequence[Observation]) -> Iterator[Finding]:
 
 
 def _check_leader_changes(observations: Sequence[Observation]) -> Iterator[Finding]:
-    """Report more leader changes than a rolling restart can cause."""
+    """Report frequent leader changes. Members do not count leadership transfers."""
     count, name = max(
         (
             (_increases(seen, "leader-changes")[0], seen.member.display_name)
@@ -113,8 +113,7 @@ def _check_leader_changes(observations: Sequence[Observation]) -> Iterator[Findi
         ),
         default=(0.0, ""),
     )
-    voters = sum(not seen.is_learner for seen in observations)
-    if count >= _LEADER_CHANGES_MIN and count > voters:
+    if count >= _LEADER_CHANGES_MIN:
         # A member that is cut off again and again counts the same leader each time.
         message = f"{name} lost or changed its leader {count:.0f} times in 15 minutes"
         is_urgent = count >= _URGENT_LEADER_CHANGES_MIN

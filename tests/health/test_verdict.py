@@ -68,12 +68,6 @@ def test_cluster_is_healthy_just_below_each_threshold(metrics):
     assert (summary.level, summary.failure_tolerance) == (Level.OK, 1)
 
 
-def test_rolling_restart_of_five_members_is_no_sign_of_frequent_elections():
-    others = [healthy_observation(f"m{number}") for number in range(2, 6)]
-    assert not complaints(cluster({increase("leader-changes", 15): 5}, *others))
-    assert complaints(cluster({increase("leader-changes", 15): 6}, *others))
-
-
 @pytest.mark.parametrize(
     ("count", "limit", "levels"),
     [(8, 10, []), (9, 10, [Level.WARNING]), (10, 10, [Level.PROBLEM]), (10, -1, [])],

@@ -103,7 +103,7 @@ _CAUSE_BY_ERROR: Final = {
         "tls-handshakes-max", "reuse connections, or raise the limit"
     ),
     "database space exceeded": _rejected(
-        "the quota or the disk reserve", "run kvctl check and kvctl du"
+        "the limit on data, leases or disk space", "kvctl check says which"
     ),
     "below disk-reserve-bytes": _rejected("disk-reserve-bytes", "free up disk space"),
     "too many operations": _rejected("max-txn-ops", _SEND_LESS),

@@ -110,12 +110,12 @@ CASES = {
     "v3 quota": (
         {"quota_backend_bytes": 64 * KIB},
         put_of(100 * KIB),
-        "the quota or the disk reserve",
+        "the limit on data, leases or disk space",
     ),
     "v2 quota": (
         {"quota_backend_bytes": 64 * KIB},
         http("PUT /v2/keys/a", "value=" + "x" * 100 * KIB),
-        "the quota or the disk reserve",
+        "the limit on data, leases or disk space",
     ),
 }
 

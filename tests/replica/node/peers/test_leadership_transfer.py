@@ -286,3 +286,16 @@ def test_voter_that_avoids_leadership_yields_only_to_a_healthy_one(fields, succe
     status = status_of(other(2, **fields), other(3), other(4, match=8), other(5))
     assert choose_successor(status, avoiding=[3, 4]) == successor
     assert choose_writable_successor(status, [3, 4], can_save=True) == successor
+
+
+def test_only_a_leader_change_without_a_transfer_counts_as_unplanned():
+    cluster = FakeCluster(3).start()
+    old, (successor, _) = cluster.leader, cluster.followers
+    cluster.result(old.node.leadership.transfer(successor.member_id))
+    cluster.run(2.0)
+    assert cluster.leader is successor
+    assert [it.node.unplanned_leader_changes for it in cluster.all()] == [0, 0, 0]
+    others = cluster.followers
+    successor.stop()
+    cluster.run(10.0)
+    assert [it.node.unplanned_leader_changes for it in others] == [1, 1]
