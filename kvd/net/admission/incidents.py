@@ -8,6 +8,7 @@ limit by the text of its error, as clients do, so that no handler has to report 
 
 from __future__ import annotations
 
+import re
 from typing import Final, NamedTuple
 
 from twisted.internet.interfaces import IReactorTime
@@ -84,7 +85,16 @@ _FIXED_SIZE: Final = _rejected("a fixed limit on request size", "send less at a 
 _WRONG_PASSWORD: Final = _denied("wrong user name or password")
 _CREDENTIALS: Final = _denied("wrong password, or no permission")
 
-# Fragments of error messages. The first match decides.
+# What the APIs put before the message of an error.
+_WRAPPING: Final = re.compile(
+    r'(?:\{"errorCode":\d{1,3},"message":"[^"]{0,80}","cause":"'  # v2 keys
+    r'|\{"code":"[^"]{0,80}","error":"'  # the web UI
+    r'|\{"message":"'  # other v2 requests
+    r"|rpc error: code = \w{1,40} desc = )?"  # v3 watches
+    r"(?:etcdserver: |grpc: )?(?:mvcc: )?"
+)
+# How the messages start. Later parts can quote a client, who must not be able to forge
+# an alert. A v2 error may start with a key, but that starts with a slash.
 _CAUSE_BY_ERROR: Final = {
     "too many requests": _rejected(
         "a limit on waiting requests",
@@ -105,37 +115,41 @@ _CAUSE_BY_ERROR: Final = {
     "database space exceeded": _rejected(
         "the limit on data, leases or disk space", "kvctl check says which"
     ),
-    "below disk-reserve-bytes": _rejected("disk-reserve-bytes", "free up disk space"),
+    "free disk space is below": _rejected("disk-reserve-bytes", "free up disk space"),
     "too many operations": _rejected("max-txn-ops", _SEND_LESS),
     "too many learner": _rejected("max-learners", "promote or remove a learner"),
     "too many backups": _rejected(
         "the limit on downloads", "take one backup at a time"
     ),
     "request is too large": _REQUEST_SIZE,
-    "request body is too large": _REQUEST_SIZE,
-    "larger than max": _REQUEST_SIZE,
-    "POST too large": _V2_REQUEST_SIZE,
+    "the request body is too large": _REQUEST_SIZE,
+    "received message larger": _REQUEST_SIZE,
+    "received message after decompression larger": _REQUEST_SIZE,
+    "http: POST too large": _V2_REQUEST_SIZE,
     "request too large": _V2_REQUEST_SIZE,
-    "than path-depth-max": _rejected("path-depth-max", "use shorter keys"),
-    "than path-bytes-max": _rejected("path-bytes-max", "use shorter keys"),
+    "path has more components": _rejected("path-depth-max", "use shorter keys"),
+    "path is longer": _rejected("path-bytes-max", "use shorter keys"),
     "request body too large": _FIXED_SIZE,
-    "Header Fields Too Large": _FIXED_SIZE,
-    "has too many values": _FIXED_SIZE,
-    "message with more than": _FIXED_SIZE,
+    "431 Request Header": _FIXED_SIZE,
+    "the JSON document has too many values": _FIXED_SIZE,
+    "received message with more than": _FIXED_SIZE,
     "authentication failed": _WRONG_PASSWORD,
     "Incorrect user name or password": _WRONG_PASSWORD,
     "permission denied": _denied("no permission"),
     "Insufficient credentials": _CREDENTIALS,
-    "with the root role": _CREDENTIALS,
-    "only v3 root users": _CREDENTIALS,
+    "only a user with the root role": _CREDENTIALS,
+    "a backup needs a user": _CREDENTIALS,
+    "a handover needs a user": _CREDENTIALS,
+    "authentication is enabled only for": _CREDENTIALS,
 }
 
 
 def cause_of_error(error: str) -> Cause | None:
     """Return the limit or denial that an error message reports, or else None."""
-    start = error[:ERROR_CHARACTERS_MAX]
-    for fragment, cause in _CAUSE_BY_ERROR.items():
-        if fragment in start:
+    wrapping = _WRAPPING.match(error)
+    message = error[wrapping.end() if wrapping else 0 : ERROR_CHARACTERS_MAX]
+    for start, cause in _CAUSE_BY_ERROR.items():
+        if message.startswith(start):
             return cause
     return None
 

@@ -135,12 +135,15 @@ def test_rejection_is_counted_once_and_logged_with_its_client(
     assert [labels for _, labels in metrics] == [(("limit", limit),)]
 
 
-def test_ordinary_errors_are_not_counted_whatever_the_key(start_member, warnings):
+def test_client_cannot_forge_a_rejection_with_text_that_an_error_quotes(
+    start_member, warnings
+):
     member = start_member()
     warnings.clear()
     missing = http("GET /v2/keys/too%20many%20requests")(member)
     assert response_of(missing).status == 404
-    grpc("Put", pb.PutRequest())(member)
+    forged = http("POST /v3/kv/range", '{"sort_order":"too many requests"}')(member)
+    assert b"too many requests" in response_of(forged).body
     assert not member.admission.events
     assert not warnings
 
@@ -151,9 +154,11 @@ def test_ordinary_errors_are_not_counted_whatever_the_key(start_member, warnings
         grpc("Authenticate", pb.AuthenticateRequest(name="secret", password="secret")),
         http("PUT /v2/keys/a"),
         http("GET /debug/clients"),
+        http("GET /backup/snapshot"),
+        http("DELETE /v2/members/1"),
         http("GET /ui/api/me", headers=basic_auth_header("secret", "secret") + "\r\n"),
     ],
-    ids=["v3 login", "v2 write", "root only", "web UI"],
+    ids=["v3 login", "v2 write", "root only", "backup", "v2 members", "web UI"],
 )
 def test_denial_is_logged_without_the_credentials_and_raises_no_alert(
     start_member, warnings, provoke
@@ -196,3 +201,12 @@ def test_flood_from_many_addresses_fills_neither_log_nor_memory_and_hides_nothin
     assert len(member.admission.principals) <= 1024
     grpc("Txn", TWO_PUTS)(member)
     assert f"{CLIENT} at max-txn-ops" in warnings[-1]
+
+
+def test_flood_of_addresses_does_not_displace_a_writer_that_has_left(start_member):
+    member = start_member()
+    member.call("Put", PUT)
+    for number in range(3000):
+        member.admission.track_connection(f"10.1.{number}").close()
+    written = {it.name: it.written_bytes for it in member.admission.principals}
+    assert written["address setup"] > 0
