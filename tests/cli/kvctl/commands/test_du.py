@@ -3,11 +3,12 @@
 import json
 import random
 import tracemalloc
+from types import SimpleNamespace
 
 import pytest
 
 from kvd.cli.kvctl.commands.du.prefixes import SHARE_MIN, Usage, rank_prefixes
-from kvd.cli.kvctl.commands.du.scans import split_v2_nodes
+from kvd.cli.kvctl.commands.du.scans import scan_v3, split_v2_nodes
 from kvd.cli.kvctl.errors import InvalidResponse
 
 
@@ -92,3 +93,16 @@ def test_v2_nodes_are_split_wherever_chunks_end_and_whatever_values_contain(
 def test_page_of_another_server_is_not_taken_for_an_empty_v2_store():
     with pytest.raises(InvalidResponse):
         list(split_v2_nodes([b"<html>"]))
+
+
+@pytest.mark.parametrize(("is_kvd", "keys_max"), [(True, 1000), (False, 64)])
+def test_pages_stay_small_unless_the_server_bounds_its_own_memory(is_kvd, keys_max):
+    limits = []
+
+    def call(_method, request, **_options):
+        limits.append(request["limit"])
+        return {"kvs": [{"key": "YQ=="}] * limits[-1], "more": len(limits) < 9}
+
+    gateway = SimpleNamespace(call=call)
+    list(scan_v3(gateway, b"", lambda *_: None, pytest.fail, is_kvd=is_kvd))
+    assert max(limits) == keys_max

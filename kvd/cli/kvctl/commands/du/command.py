@@ -39,8 +39,11 @@ def run_v3(context: Context) -> None:
     """Rank the prefixes of the v3 keys."""
     gateway = connect_gateway(context)
     prefix = context.args[0] if context.args else ""
+    is_kvd = "v3_live_bytes" in read_store_sizes(gateway.cluster)
     with progress_bar(context, "du", None) as progress:
-        rows = rank_prefixes(scan_v3(gateway, as_bytes(prefix), progress, context.warn))
+        keys = scan_v3(gateway, as_bytes(prefix), progress, context.warn, is_kvd=is_kvd)
+        rows = rank_prefixes(keys)
+    # Ask again, now that the scan has chosen a member that is up to date.
     store = read_store_sizes(gateway.cluster)
     _print_report(context, rows, store)
     if not prefix and _is_unexplained(store.get("v2_bytes", 0), rows):
