@@ -128,8 +128,9 @@ def _read_key(method: str, path: str) -> Any:  # noqa: ANN401
             data = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
         return algorithm.prepare_key(data)
     except OSError as error:
-        # The HMAC secret itself is easily given in place of its file's name.
-        file = "the file that holds the secret" if method[:2] == "HS" else path
+        # The secret itself is easily given in place of its file's name.
+        may_be_secret = method[:2] == "HS" or "PRIVATE KEY" in path
+        file = "the file that holds the secret" if may_be_secret else path
         raise ConfigError([f"auth-token: {file}: {error.strerror}"]) from None
     except (TypeError, ValueError, UnsupportedAlgorithm, jwt.PyJWTError):
         raise _invalid_key_error(path, f"key for {method}") from None
