@@ -158,7 +158,7 @@ def test_member_whose_disk_does_not_respond_is_unhealthy():
 @pytest.mark.parametrize(
     ("ids", "missing", "status", "line"),
     [
-        ("abc", "bc", 0, "member c is healthy: got healthy result from http://c:1"),
+        ("abc", "bc", 0, "warning: b cannot connect to the peer port of c ()"),
         ("abc", "bc cb", 5, "problem: b cannot reach c, so the quorum depends on a"),
         ("abcde", "bc cb", 0, "warning: b cannot reach c"),
     ],
