@@ -174,3 +174,15 @@ def test_peer_connections_are_not_blamed_before_a_member_has_caught_up():
     checks = {"kvd_ready{check=published}": 0, "kvd_ready{check=peers}": 0}
     (complaint,) = complaints(cluster(checks))
     assert "has not caught up" in complaint
+
+
+@pytest.mark.parametrize(("seconds", "tolerance"), [(0, 2), (9, 0)])
+def test_lagging_voter_does_not_make_up_for_cut_links(seconds, tolerance):
+    """m4 and m5 reach only the leader, so without it they need m3."""
+    cuts = {"m2": ("m4", "m5"), "m3": (), "m4": ("m2", "m5"), "m5": ("m2", "m4")}
+    others = (
+        healthy_observation(name, metrics=dials(name, **dict.fromkeys(peers, 0)))
+        for name, peers in cuts.items()
+    )
+    summary = summarize_health(cluster(lag(seconds), *others))
+    assert summary.failure_tolerance == tolerance

@@ -4,9 +4,11 @@ import pytest
 from twisted.internet.defer import execute
 from twisted.logger import formatEvent, globalLogPublisher
 
+from kvd.net.http2 import frames
 from kvd.store.protobuf import messages as pb
-from tests.frontend.admission.member import KIB, response_of
+from tests.frontend.admission.member import KIB, GrpcCall, response_of
 from tests.frontend.v2.accounts import basic_auth_header
+from tests.net.http2.wire import block
 from tests.support.client_port import Client
 
 CLIENT = "10.0.0.7"
@@ -56,6 +58,16 @@ def gateway_over_http2(member):
     member.settle()
 
 
+def deep_path_over_http2(member):
+    client = member.connect(CLIENT)
+    client.calls[1] = GrpcCall(1, None, memoryview(b""), True, True)
+    fields = [(":method", "GET"), (":scheme", "http"), (":path", "/v2/keys/a/b/c")]
+    client._send(
+        frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 1, block(fields)
+    )
+    member.settle()
+
+
 def aborted_handshake(member):
     port = member.service._tls.client
     why = "too many concurrent handshakes (tls-handshakes-max)"
@@ -97,6 +109,7 @@ CASES = {
     ),
     "transaction": ({"max_txn_ops": 1}, grpc("Txn", TWO_PUTS), "max-txn-ops"),
     "deep path": ({"path_depth_max": 2}, http("GET /v2/keys/a/b/c"), "path-depth-max"),
+    "v2 over HTTP/2": ({"path_depth_max": 2}, deep_path_over_http2, "path-depth-max"),
     "long path": (
         {"path_bytes_max": 100},
         http("GET /v2/keys/" + "a" * 101),

@@ -2,10 +2,14 @@
 
 import re
 
+import attrs
+import pytest
 from twisted.internet.task import Clock
 
+from kvd.frontend.metrics.collector import MemberCollector
 from kvd.frontend.metrics.recent import RecentIncreases
 from kvd.health import readiness, trends
+from kvd.raft.status import ProgressStatus
 from tests.frontend.admission.member import Member, response_of
 from tests.support.client_port import Client
 
@@ -53,3 +57,26 @@ def test_increase_is_reported_for_its_period_and_then_forgotten():
     assert increases_after(10) == []
     recent.stop()
     assert not clock.getDelayedCalls()
+
+
+def test_running_member_forgets_an_increase():
+    member = Member()
+    member.components.node.proposals.expired += 1
+    page = member.components.metrics_page
+    before = page.values({trends.INCREASE_METRIC})
+    member.wait(140)
+    after = page.values({trends.INCREASE_METRIC})
+    member.harness.stop()
+    assert (len(before), len(after)) == (3, 2)  # The period of two minutes is over.
+
+
+@pytest.mark.parametrize("responds", [False, True])
+def test_only_a_follower_that_responds_is_receiving_a_snapshot(responds):
+    member = Member()
+    follower = ProgressStatus(2, 0, 1, "snapshot", responds, True, True, lag_ticks=70)
+    raft = attrs.evolve(member.components.node.status().raft, progress=(follower,))
+    # The components have the node and the transport that these samples need.
+    samples = list(MemberCollector._network_samples(member.components, raft))
+    seconds = 70 * member.components.node.tick_seconds
+    member.harness.stop()
+    assert [sample.value for sample in samples[-2:]] == [seconds, responds]
