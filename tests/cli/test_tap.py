@@ -95,6 +95,13 @@ def test_a_command_line_that_cannot_be_understood_is_a_usage_error(arguments, me
         split_flags(arguments)
 
 
+@pytest.mark.parametrize("rest", ["sesame", "-sesame", "---sesame"])
+def test_error_does_not_repeat_the_rest_of_an_unquoted_password(rest):
+    with pytest.raises(FlagError, match=r"after --discovery-password.*quote") as caught:
+        split_flags(["--discovery-password", "open", rest])
+    assert "sesame" not in str(caught.value)
+
+
 def test_no_options_give_default_member_config(monkeypatch):
     monkeypatch.setattr(sys, "argv", ["kvd"])
     options = Options()
