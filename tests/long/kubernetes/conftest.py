@@ -4,6 +4,7 @@ import shutil
 import pytest
 
 from tests.long.kubernetes.control_plane import ControlPlane
+from tests.long.kubernetes.node import Node
 
 _PROGRAMS = (
     *("helm", "kubeadm", "kubectl", "kube-apiserver", "kubelet", "kube-proxy"),
@@ -23,3 +24,11 @@ def control_plane(tmp_path_factory):
         yield plane
     finally:
         plane.kill()
+
+
+@pytest.fixture(scope="module")
+def node(control_plane, tmp_path_factory):
+    node = Node(control_plane, tmp_path_factory.mktemp("volumes"))
+    node.start()
+    yield node
+    node.stop()

@@ -17,6 +17,7 @@ import yaml
 
 from tests.long.kubernetes.control_plane import ROOT, run, wait_for
 from tests.long.kubernetes.node import IMAGE, ctr
+from tests.long.s3.seaweedfs import KEY_ID, SECRET
 
 CHART = ROOT / "deploy/helm/kvd"
 ELECTION_MS = int(os.environ.get("ELECTION_TIMEOUT") or 2000)
@@ -213,6 +214,42 @@ class Release:
         wait_for(has_voters, self.members)
 
 
+@contextmanager
+def new_release(node, purpose):
+    """Yield a release to install. The kubelet must never have to kill its pods."""
+    namespace = f"release-{os.urandom(3).hex()}"
+    print(f"\n{purpose} in {namespace}")
+    create_namespace(namespace)
+    for number in range(12):
+        node.add_volume(f"{namespace}-{number}", namespace)
+    release = Release(node, namespace)
+    password = f"--from-literal=password={PASSWORD}"
+    release.kubectl("create", "secret", "generic", "root", password)
+    try:
+        yield release
+    finally:
+        events = release.kubectl("get", "pods,events")
+        selector = "--selector=app.kubernetes.io/name=kvd"
+        command = ["logs", selector, "--prefix", "--tail=-1", "--ignore-errors"]
+        logs = release.kubectl(*command, check=False)
+        (node.api.directory / f"{namespace}.log").write_text(events + logs)
+        kinds = "statefulsets,jobs,pods"
+        release.kubectl("delete", kinds, "--all", "--now", check=False)
+    assert not re.findall(r".*failed (?:liveness|startup) probe.*", events)
+
+
+@contextmanager
+def nothing_changes(release):
+    def state():
+        generation = "--output=jsonpath={.metadata.generation}"
+        running = [pod for pod in release.pods().values() if pod.address]
+        return release.kubectl("get", "statefulset/kvd", generation), running
+
+    before = state()
+    yield
+    assert state() == before
+
+
 class _Client(threading.Thread):
     """A thread that runs for the duration of a ``with`` block."""
 
@@ -298,6 +335,16 @@ class Writer(_Client):
             stored = {(b64decode(it["key"]), int(it["mod_revision"])) for it in kvs}
             assert {write[:2] for write in writes} <= stored, pod.name
         self.pauses[name] = timeouts
+
+
+def create_aws_secret(release, endpoint):
+    """Put the credentials for an S3 server into the Secret ``aws``."""
+    release.kubectl(
+        *("create", "secret", "generic", "aws"),
+        f"--from-literal=AWS_ENDPOINT_URL={endpoint}",
+        f"--from-literal=AWS_ACCESS_KEY_ID={KEY_ID}",
+        f"--from-literal=AWS_SECRET_ACCESS_KEY={SECRET}",
+    )
 
 
 def create_certificates(release, directory):

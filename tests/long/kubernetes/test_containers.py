@@ -6,14 +6,13 @@ import re
 import shutil
 import time
 from base64 import b64decode
-from contextlib import contextmanager
 from http.client import HTTPException
 
 import pytest
 import yaml
 
 from tests.long.kubernetes.control_plane import ADDRESS, ROOT, run, wait_for
-from tests.long.kubernetes.node import IMAGE, Node, ctr
+from tests.long.kubernetes.node import IMAGE, ctr
 from tests.long.kubernetes.release import (
     BASE,
     CHART,
@@ -23,54 +22,22 @@ from tests.long.kubernetes.release import (
     Release,
     Writer,
     call,
+    create_aws_secret,
     create_certificates,
-    create_namespace,
+    new_release,
+    nothing_changes,
 )
-from tests.long.s3.seaweedfs import BUCKET, KEY_ID, SECRET, run_seaweedfs
+from tests.long.s3.seaweedfs import BUCKET, run_seaweedfs
 from tests.support.polling import until
 from tests.support.releases import upgrade_sources, versions_since
 
 VOTERS = ("kvd-0", "kvd-1", "kvd-2")
 
 
-@pytest.fixture(scope="module")
-def node(control_plane, tmp_path_factory):
-    node = Node(control_plane, tmp_path_factory.mktemp("volumes"))
-    node.start()
-    yield node
-    node.stop()
-
-
 @pytest.fixture
 def release(node, request):
-    """A release to install. The kubelet must never have to kill its containers."""
-    namespace = f"release-{os.urandom(3).hex()}"
-    print(f"\n{request.node.name} in {namespace}")
-    create_namespace(namespace)
-    for number in range(12):
-        node.add_volume(f"{namespace}-{number}", namespace)
-    release = Release(node, namespace)
-    password = f"--from-literal=password={PASSWORD}"
-    release.kubectl("create", "secret", "generic", "root", password)
-    yield release
-    events = release.kubectl("get", "pods,events")
-    command = ["logs", "--selector=app.kubernetes.io/name=kvd", "--prefix", "--tail=-1"]
-    logs = release.kubectl(*command, "--ignore-errors", check=False)
-    (node.api.directory / f"{namespace}.log").write_text(events + logs)
-    release.kubectl("delete", "statefulsets,jobs,pods", "--all", "--now", check=False)
-    assert not re.findall(r".*failed (?:liveness|startup) probe.*", events)
-
-
-@contextmanager
-def nothing_changes(release):
-    def state():
-        generation = "--output=jsonpath={.metadata.generation}"
-        running = [pod for pod in release.pods().values() if pod.address]
-        return release.kubectl("get", "statefulset/kvd", generation), running
-
-    before = state()
-    yield
-    assert state() == before
+    with new_release(node, request.node.name) as release:
+        yield release
 
 
 def assert_no_restarts(release):
@@ -464,12 +431,7 @@ def test_image_replaces_etcd_in_an_ordinary_statefulset(release):
 def archive(release, tmp_path):
     """The URL of an empty archive, whose credentials are in the Secret ``aws``."""
     with run_seaweedfs(tmp_path, ADDRESS) as endpoint:
-        release.kubectl(
-            *("create", "secret", "generic", "aws"),
-            f"--from-literal=AWS_ENDPOINT_URL={endpoint}",
-            f"--from-literal=AWS_ACCESS_KEY_ID={KEY_ID}",
-            f"--from-literal=AWS_SECRET_ACCESS_KEY={SECRET}",
-        )
+        create_aws_secret(release, endpoint)
         yield f"s3://{BUCKET}/kvd"
 
 
