@@ -5,9 +5,10 @@ from __future__ import annotations
 import gc
 import os
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, TypeVar
+from urllib.parse import urlsplit
 
 import attrs
 from twisted.internet.task import deferLater
@@ -42,6 +43,11 @@ _TAKE_OVER_ADVICE: Final = (
     "this one's backup-url. Otherwise, run kvctl backup take-over"
 )
 _T = TypeVar("_T")
+
+
+def _addresses(urls: Iterable[str]) -> set[str]:
+    """Return each URL's host and port, which stay the same when TLS is turned on."""
+    return {urlsplit(url).netloc for url in urls}
 
 
 @attrs.define(eq=False)
@@ -111,10 +117,9 @@ class StartupArchives:
         staged = attrs.evolve(storage_settings(config), data_dir=self._path("restore"))
         create_data_dir(backup, staged)
         # A cluster at other addresses is a drill, unless the operator says otherwise.
-        own_urls = set(config.initial_advertise_peer_urls)
-        if position and any(
-            own_urls.intersection(it.peer_urls) for it in backup.state.cluster.members()
-        ):
+        own = _addresses(config.initial_advertise_peer_urls)
+        members = backup.state.cluster.members()
+        if position and any(own & _addresses(it.peer_urls) for it in members):
             marker = self._path(f"restore/{_TAKE_OVER_MARKER}")
             replace_file(RealDisk(), marker, position)
         elif position:

@@ -119,6 +119,16 @@ def test_restored_cluster_plans_to_take_over_only_at_the_original_peer_urls(
     assert (tmp_path / "restore/member/take-over").exists() != is_drill
 
 
+def test_cluster_that_is_restored_to_turn_tls_on_plans_to_take_over(
+    restarted, tmp_path
+):
+    (url,) = restarted()._config.initial_advertise_peer_urls
+    assert url.startswith("http:")
+    startup = restarted(peer_urls=(url.replace("http:", "https:"),))
+    Deferred.fromCoroutine(startup.stage())
+    assert (tmp_path / "restore/member/take-over").exists()
+
+
 def test_interrupted_restore_is_staged_again_from_scratch(restarted, tmp_path):
     leftover = tmp_path / "restore/member/leftover"
     leftover.parent.mkdir(parents=True)
