@@ -17,6 +17,10 @@ EXPLANATIONS: Final = {
         "it has not connected in both directions with a majority since it started",
         "check its peer URLs, firewall and peer certificate before any other restart",
     ),
+    "single_cluster": (
+        "it has found a peer that serves another cluster, or is still looking for one",
+        "request its /readyz, which names that peer and says how to choose",
+    ),
     "published": (
         "it has not caught up with the cluster since it started",
         "wait for it, and stop no other member until then",
@@ -39,7 +43,8 @@ def check_readiness(observations: Sequence[Observation]) -> Iterator[Finding]:
         name = seen.member.display_name
         checks = seen.metric_by_label("kvd_ready", "check") if seen.is_healthy else {}
         if checks.get("published") == 0:
-            checks.pop("peers", None)  # It is not run before then.
+            for check in ("peers", "single_cluster"):  # They are not run before then.
+                checks.pop(check, None)
         for check, has_passed in checks.items():
             if not has_passed and check not in REPORTED_ELSEWHERE:
                 # A member of a later release may have checks that are unknown here.

@@ -1,0 +1,129 @@
+"""
+Keeps a member unready while its configured peers serve another cluster.
+
+Volumes outlive their cluster. Suppose that a cluster of three is uninstalled, and that
+a new cluster of one is installed on a new volume. When it grows to three, the second
+and third process find the old volumes, which are a quorum of the old cluster. Each of
+the two clusters is healthy by itself, but a load balancer in front of all three members
+would serve two stores.
+
+A starting member therefore surveys its configured peers once it has a leader. It fails
+the check if one of them is *in service* for another cluster, so the cluster that was
+there first keeps its clients. Nothing but readiness changes, because only the operator
+knows which data to keep.
+
+* A peer that does not respond cannot delay the decision, or the loss of one member
+  would keep the others unready. The surveys continue until every configured peer has
+  responded as a member of this cluster, so the check can still fail later.
+* A peer that has failed the check itself does not count. The members of the first
+  cluster can therefore restart beside it.
+* The check passes again only when the rival has joined this cluster. Its silence is not
+  enough, or each of its restarts would send the clients to the other store.
+* Only configured peers with the shared key count, so a stranger has no influence.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+from twisted.internet.task import deferLater
+
+from kvd.base.class_logger import ClassLogger
+from kvd.errors import PeerError
+from kvd.features.autopilot.member import RunningMember
+from kvd.features.autopilot.survey import PeerSurveyor, Standing, StatusReport
+
+RECHECK_SECONDS: Final = 2.0
+"""The pause between two surveys of the peers that are not known to be members."""
+
+NOT_CHECKED: Final = "this member has not checked yet that its peers are in its cluster"
+
+
+@attrs.define(eq=False)
+class SingleClusterCheck:
+    """The ``single_cluster`` check of ``/readyz``."""
+
+    _log = ClassLogger()
+
+    _member: RunningMember
+    _surveyor: PeerSurveyor
+    _has_surveyed: bool = attrs.field(default=False, init=False)
+    # The peer URLs at which a member of this cluster has responded.
+    _confirmed: set[str] = attrs.field(factory=set, init=False)
+    # The names of the peers that were in service for another cluster, by peer URL.
+    _rivals: dict[str, str] = attrs.field(factory=dict, init=False)
+
+    @property
+    def standing(self) -> Standing:
+        """The result of the check, as this member reports it to its peers."""
+        if self._rivals:
+            return Standing.HELD_BACK
+        if self._has_surveyed and self._member.node.leader_id:
+            return Standing.IN_SERVICE
+        return Standing.UNDECIDED
+
+    def describe_problem(self) -> str:
+        """Return why the check fails, or "" if it passes."""
+        if not self._rivals:
+            return "" if self._has_surveyed else NOT_CHECKED
+        names = ", ".join(sorted(set(self._rivals.values())))
+        return (
+            f"this member's data belongs to another cluster than that of {names}. "
+            "Choose the cluster to keep, and give each member of the other one an "
+            "empty data directory (docs/operations/autopilot.rst, Data of two clusters)"
+        )
+
+    async def run(self) -> None:
+        """Survey the configured peers until all are members of this cluster."""
+        # Of two clusters that start together, the later one then sees the other.
+        await self._member.node.when_ready()
+        while True:
+            before = self.describe_problem()
+            is_complete = await self._survey()
+            self._has_surveyed = True
+            self._log_change(before)
+            if is_complete:
+                return
+            await deferLater(self._member.clock, RECHECK_SECONDS)
+
+    async def _survey(self) -> bool:
+        """Survey the unconfirmed peers once, and return whether none is left."""
+        try:
+            responses = await self._surveyor.query_configured_peers(self._confirmed)
+        except PeerError:
+            return False
+        for url, report in responses.items():
+            if isinstance(report, str):
+                continue
+            if self._is_in_this_cluster(report):
+                self._confirmed.add(url)
+            elif self._takes_precedence(report):
+                self._rivals[url] = report.record.name
+        unconfirmed = responses.keys() - self._confirmed
+        self._rivals = {
+            url: name for url, name in self._rivals.items() if url in unconfirmed
+        }
+        return not unconfirmed
+
+    def _is_in_this_cluster(self, peer: StatusReport) -> bool:
+        # force-new-cluster keeps the cluster ID, and removes all other members.
+        return (
+            peer.cluster_id == self._member.identity.cluster_id
+            and not peer.has_removed_caller
+            and peer.record.member_id not in self._member.cluster.removed
+        )
+
+    def _takes_precedence(self, peer: StatusReport) -> bool:
+        """Return whether this member must yield to a peer of another cluster."""
+        if peer.standing is Standing.UNDECIDED:
+            # That leader may be about to enter service, or be of an earlier release.
+            return peer.is_leader and not self._has_surveyed
+        return peer.standing is Standing.IN_SERVICE
+
+    def _log_change(self, before: str) -> None:
+        problem = self.describe_problem()
+        if problem and problem != before:
+            self._log.error("this member is not ready: {problem}", problem=problem)
+        elif not problem and before not in {"", NOT_CHECKED}:
+            self._log.info("autopilot: no peer serves another cluster any more")

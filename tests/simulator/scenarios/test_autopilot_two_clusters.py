@@ -1,0 +1,274 @@
+"""Of the clusters behind one list of peers, only the one that came first is ready."""
+
+import functools
+import json
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from kvd.features.autopilot import survey
+from kvd.features.autopilot.cluster_check import RECHECK_SECONDS
+from kvd.frontend.admin.status import readiness_problems
+from tests.simulator.autopilot.cluster import AutopilotCluster
+
+STEP_SECONDS = 0.05
+
+
+def switch_off(*machines):
+    for machine in machines:
+        machine.is_enabled = False
+        machine.kill()
+
+
+def start(*machines):
+    for machine in machines:
+        machine.start()
+
+
+def problem_of(machine):
+    return readiness_problems(machine.parts.member_context)["single_cluster"]
+
+
+def ready(cluster):
+    return [
+        machine
+        for machine in cluster.hosts
+        if machine.is_serving
+        and not any(readiness_problems(machine.parts.member_context).values())
+    ]
+
+
+def ever_ready(cluster, seconds):
+    """Run the cluster, and return the machines that were ready at any moment."""
+    seen = set()
+    for _ in range(round(seconds / STEP_SECONDS)):
+        cluster.run(STEP_SECONDS)
+        seen.update(ready(cluster))
+    return seen
+
+
+def running_cluster(size=3, **options):
+    cluster = AutopilotCluster(size=size, **options)
+    cluster.start(size)
+    assert cluster.settle()
+    cluster.run(1)
+    # The simulator would report a second cluster, and a forced start, as a violation.
+    cluster.on_member_started = lambda *_: None
+    return cluster
+
+
+def reinstalled_as_one(seed=0):
+    """Return a cluster of one that is about to grow, its member and two old ones."""
+    cluster = running_cluster(seed=seed)
+    new, *old = cluster.machines[:3]
+    switch_off(new, *old)
+    new.attach(new.new_volume())
+    cluster.size = 1
+    new.start()
+    cluster.run(3)
+    assert ready(cluster) == [new]
+    cluster.size = 3
+    return cluster, new, old
+
+
+def grown_onto_old_volumes():
+    cluster, new, old = reinstalled_as_one()
+    start(*old)
+    assert ever_ready(cluster, 6) == {new}
+    assert any(machine.parts.node.is_leader for machine in old)
+    return cluster, new, old
+
+
+def assert_one_ready_cluster(cluster, cluster_id):
+    assert cluster.run_while(lambda: len(ready(cluster)) < 3, 30)
+    assert {it.parts.identity.cluster_id for it in ready(cluster)} == {cluster_id}
+
+
+def test_old_volumes_that_form_a_quorum_stay_unready_and_say_how_to_choose():
+    with capturedLogs() as events:
+        _, new, old = grown_onto_old_volumes()
+    for machine in old:
+        assert f"than that of {new.name}. Choose the cluster" in problem_of(machine)
+    assert sum("Data of two clusters" in formatEvent(it) for it in events) == len(old)
+
+
+def test_first_cluster_restarts_beside_the_old_one_which_stays_unready_meanwhile():
+    cluster, new, _ = grown_onto_old_volumes()
+    switch_off(new)
+    assert not ever_ready(cluster, 4 * RECHECK_SECONDS)
+    new.start()
+    assert ever_ready(cluster, 3 * RECHECK_SECONDS) == {new}
+    assert ready(cluster) == [new]
+
+
+def test_old_member_stays_unready_after_its_own_restart():
+    cluster, new, old = grown_onto_old_volumes()
+    old[0].kill()
+    assert ever_ready(cluster, 8) == {new}
+    assert old[0].is_serving
+
+
+@pytest.mark.parametrize("keeps_old_data", [False, True])
+def test_either_cluster_becomes_complete_once_the_other_has_empty_volumes(
+    keeps_old_data,
+):
+    cluster, new, old = grown_onto_old_volumes()
+    kept, emptied = (old, [new]) if keeps_old_data else ([new], old)
+    cluster_id = kept[0].parts.identity.cluster_id
+    for machine in emptied:
+        machine.attach(machine.new_volume())
+    assert_one_ready_cluster(cluster, cluster_id)
+
+
+@pytest.mark.parametrize("fault", ["partition", "crash"])
+def test_old_cluster_yields_when_a_peer_that_did_not_respond_turns_out_to_serve(fault):
+    cluster, new, old = reinstalled_as_one()
+    if fault == "partition":
+        cluster.partition([new])
+    else:
+        # A container restarts with its old options, which do not list the others.
+        new.options = {
+            "cluster_size": 1,
+            "initial_cluster": ((new.name, (new.peer_url,)),),
+        }
+        switch_off(new)
+    start(*old)
+    assert cluster.run_while(lambda: not set(old) <= set(ready(cluster)), 20)
+    cluster.partition(())
+    new.start()
+    cluster.run(5 * RECHECK_SECONDS)
+    assert ever_ready(cluster, 3 * RECHECK_SECONDS) == {new}
+
+
+@pytest.mark.parametrize("delay_seconds", [0, 0.5, 1, 1.5, 2, 4])
+def test_clusters_that_start_together_are_never_both_ready(delay_seconds):
+    cluster, new, old = reinstalled_as_one()
+    switch_off(new)
+    start(*old)
+    seen = ever_ready(cluster, delay_seconds)
+    new.start()
+    seen |= ever_ready(cluster, 6)
+    assert len({machine.parts.identity.cluster_id for machine in seen}) <= 1
+
+
+def test_serving_member_is_not_held_back_by_a_leader_that_has_not_decided_yet():
+    cluster, new, old = reinstalled_as_one()
+    # These options list a fourth peer, whose silence prolongs each first survey.
+    cluster.size = 4
+    cluster.partition(cluster.machines[3:4])
+    new.kill()
+    assert cluster.run_while(lambda: ready(cluster) != [new], 20)
+    start(*old)
+    for _ in range(100):
+        assert ever_ready(cluster, 0.2) == {new}
+        assert not problem_of(new)
+
+
+def test_leader_of_an_earlier_release_holds_an_old_volume_back(monkeypatch):
+    cluster, new, old = reinstalled_as_one()
+    encode = survey._encode_report
+
+    def encode_without_standing(report):
+        document = json.loads(encode(report))
+        del document["standing"]
+        return json.dumps(document).encode()
+
+    monkeypatch.setattr(survey, "_encode_report", encode_without_standing)
+    start(*old)
+    assert ever_ready(cluster, 8) == {new}
+
+
+def test_forced_member_stays_unready_while_the_rest_of_its_cluster_serves():
+    cluster = running_cluster()
+    forced, *rest = sorted(cluster.machines[:3], key=lambda it: it.parts.node.is_leader)
+    switch_off(forced)
+    forced.options = {"force_new_cluster": True}
+    forced.start()
+    assert ever_ready(cluster, 8) == set(rest)
+    assert "another cluster" in problem_of(forced)
+
+
+def test_majority_that_returns_after_a_forced_start_stays_unready():
+    cluster = running_cluster()
+    forced, *rest = cluster.machines[:3]
+    switch_off(forced, *rest)
+    forced.options = {"force_new_cluster": True}
+    forced.start()
+    cluster.run(3)
+    start(*rest)
+    for _ in range(100):
+        cluster.run(0.1)
+        members = {record.member_id for record in forced.parts.cluster.members()}
+        assert {it.parts.identity.member_id for it in ready(cluster)} <= members
+    assert forced in ready(cluster)
+
+
+# -- A healthy member becomes ready ----------------------------------------------------
+
+
+def assert_becomes_ready_after_a_restart(cluster, machine):
+    machine.kill()
+    machine.start()
+    assert cluster.run_while(lambda: machine not in ready(cluster), 15)
+    cluster.run(3 * RECHECK_SECONDS)
+    assert machine in ready(cluster)
+
+
+@pytest.mark.parametrize("uses_dns", [False, True])
+@pytest.mark.parametrize("fault", ["none", "crash", "partition"])
+def test_restarted_member_becomes_ready_whatever_became_of_a_third(fault, uses_dns):
+    cluster = running_cluster(uses_dns=uses_dns)
+    if fault == "crash":
+        switch_off(cluster.machines[2])
+    elif fault == "partition":
+        cluster.partition(cluster.machines[2:3])
+    assert_becomes_ready_after_a_restart(cluster, cluster.machines[0])
+
+
+def test_forced_member_is_not_held_back_by_survivors_without_a_quorum():
+    cluster = running_cluster(5)
+    cluster.replica.start()
+    assert cluster.settle()
+    forced, _, *lost = cluster.machines
+    switch_off(*lost)
+    cluster.run(5)
+    forced.options = {
+        "force_new_cluster": True,
+        "autopilot_peers": (cluster.replica.peer_url,),
+    }
+    forced.kill()
+    forced.start()
+    cluster.run(3)
+    assert forced in ready(cluster)
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+def test_leader_of_a_strangers_cluster_holds_nobody_back(is_listed):
+    """The stranger either has the secret but is not listed, or the other way round."""
+    cluster = running_cluster()
+    member, stranger = cluster.machines[0], cluster.outsider
+    alone = {
+        "cluster_size": 1,
+        "initial_cluster": ((stranger.name, (stranger.peer_url,)),),
+    }
+    stranger.options = alone
+    if is_listed:
+        stranger.secret = b"another secret, just as long"
+        stranger.attach(stranger.new_volume())
+        member.options = {"autopilot_peers": (stranger.peer_url,)}
+    stranger.start()
+    cluster.run(3)
+    switch_off(member)
+    stranger.options = alone | {"autopilot_peers": (member.peer_url,)}
+    assert_becomes_ready_after_a_restart(cluster, stranger)
+    assert_becomes_ready_after_a_restart(cluster, member)
+
+
+def test_settled_cluster_sends_no_surveys(monkeypatch):
+    cluster = running_cluster()
+    cluster.run(survey.CALLER_SECONDS + 2 * RECHECK_SECONDS)
+    monkeypatch.setattr(
+        survey, "request_autopilot_status", functools.partial(pytest.fail, "a survey")
+    )
+    cluster.run(3 * RECHECK_SECONDS)
+    assert len(ready(cluster)) == 3
