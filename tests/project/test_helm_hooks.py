@@ -1,39 +1,54 @@
 """The decisions of the Helm chart's hooks. ``make kubernetes`` runs them in Jobs."""
 
+import socket
 import sys
 from pathlib import Path
 
 import pytest
 
-from deploy.helm.kvd.files.hooks import (
-    Pod,
-    Target,
-    change_problem,
-    health_problem,
-    option_problem,
-)
+from deploy.helm.kvd.files import hooks
+from deploy.helm.kvd.files.hooks import Pod, Target, health_problem, option_problem
+from kvd.store.membership.feature_level import NEWEST
+
+BACKUP = {
+    "kvd_backup_lag_seconds": 1,
+    "kvd_backup_last_success_timestamp_seconds": 1.8e9,
+    "kvd_backup_failing": 0,
+    "kvd_backup_not_owner": 0,
+}
 
 
-def target(size, *, scheme="http", restores=False):
+def target(size, *, scheme="http", feature_level=8):
     urls = [f"{scheme}://kvd-{ordinal}:2380" for ordinal in range(7)]
-    return Target("kvd", size, urls, restores, 1)
+    return Target("kvd", size, urls, 1, feature_level)
 
 
-def pods(states):
+def pods(states, metrics=(), *, cluster_id="1"):
     """
     Build the reports of pods from one character each.
 
     ``V`` is a ready voter, ``v`` a voter that is not ready, and ``x`` a voter that is
-    down. ``L`` is a ready learner, ``-`` one that is down, and ``e`` an empty pod.
+    down. ``L`` is a ready learner, ``-`` one that is down, ``e`` an empty pod, and
+    ``?`` a pod that does not respond.
     """
     urls = zip(target(7).peer_urls, states, strict=False)
-    voters = frozenset(url for url, state in urls if state in "Vvx")
-    member = Pod(cluster_size=len(states), cluster_id="1", voter_urls=voters)
+    samples = {
+        "kvd_cluster_size": len(states),
+        "kvd_feature_level": 8,
+        f'kvd_cluster_id{{cluster_id="{cluster_id}"}}': 1,
+        **{f'kvd_voter{{peer_urls="{url}"}}': 1 for url, it in urls if it in "Vvx?"},
+        **dict(metrics),
+    }
+    others = {"e": Pod(), "?": Pod(is_silent=True)}
     return {
-        ordinal: Pod() if state == "e" else member._replace(is_ready=state.isupper())
+        ordinal: others.get(state) or Pod(state.isupper(), metrics=samples)
         for ordinal, state in enumerate(states)
         if state not in "x-"
     }
+
+
+def change_problem(target, pods, deployed_size=3):
+    return hooks.change_problem(target, pods, deployed_size)
 
 
 @pytest.mark.parametrize(
@@ -64,8 +79,11 @@ def test_preflight_allows_a_change_that_cannot_cost_the_quorum(states, size):
         ("VLL", 1, "must leave 3"),
         ("vxx", 1, "must leave 3"),
         ("VVVVVVV", 3, "at most 2"),
-        ("xxx", 3, "no pod reports"),
-        ("eee", 3, "no pod reports"),
+        ("?VV", 3, "not ready: kvd-0."),
+        ("???", 3, "do not respond: kvd-0, kvd-1, kvd-2."),
+        ("xe?", 3, "do not respond: kvd-2."),
+        ("xxx", 1, "with replicaCount=3 first"),
+        ("eee", 1, "with replicaCount=3 first"),
     ],
 )
 def test_preflight_rejects_a_change_that_could_cost_the_quorum(states, size, reason):
@@ -81,14 +99,55 @@ def test_preflight_ignores_the_outdated_voters_of_a_pod_that_is_not_ready():
     assert change_problem(target(3), pods("VVV") | pods("xxxxv")) is None
 
 
-def test_preflight_allows_a_restore_only_if_all_pods_are_waiting():
-    assert change_problem(target(3, restores=True), pods("eee")) is None
-    assert change_problem(target(3, restores=True), pods("eex"))
+@pytest.mark.parametrize("states", ["x", "e", "?", "xxx", "eee", "eex", "xvx", "VVx"])
+def test_preflight_allows_the_repair_of_a_failed_upgrade(states):
+    size = len(states)
+    assert change_problem(target(size), pods(states), size) is None
 
 
-@pytest.mark.parametrize("states", ["xxx", "eex"])
+def test_preflight_ignores_the_silence_of_a_name_that_no_pod_has():
+    assert change_problem(target(3), pods("xxx????")) is None
+
+
+@pytest.mark.parametrize("states", ["xxx", "eex", "???"])
 def test_preflight_allows_any_repair_of_a_cluster_that_never_started(states):
-    assert change_problem(target(1), pods(states), has_run=False) is None
+    assert change_problem(target(1), pods(states), 0) is None
+
+
+def test_preflight_allows_undoing_a_growth_onto_the_volumes_of_another_cluster():
+    old = pods("xvv", {"kvd_feature_level": 9}, cluster_id="2")
+    assert change_problem(target(1), pods("V") | old) is None
+
+
+@pytest.mark.parametrize("states", ["V", "v", "VVV", "VVx", "vxx"])
+def test_preflight_rejects_an_image_below_the_feature_level(states):
+    size = len(states)
+    assert change_problem(target(size, feature_level=8), pods(states)) is None
+    problem = change_problem(target(size, feature_level=7), pods(states))
+    assert "feature level 8, but this image supports only level 7" in problem
+
+
+def test_preflight_finds_the_feature_level_of_its_image():
+    assert hooks.image_feature_level() == NEWEST
+
+
+@pytest.mark.parametrize(
+    ("error", "is_down"),
+    [
+        (ConnectionRefusedError(), True),
+        (socket.gaierror(socket.EAI_NONAME, ""), True),
+        (socket.gaierror(socket.EAI_NODATA, ""), True),
+        (socket.gaierror(socket.EAI_AGAIN, ""), False),
+        (TimeoutError(), False),
+        (ConnectionResetError(), False),
+    ],
+)
+def test_pod_counts_as_down_only_if_the_network_says_so(error, is_down, monkeypatch):
+    def connect(*_):
+        raise error
+
+    monkeypatch.setattr(socket, "create_connection", connect)
+    assert hooks.query_pod(target(1), 0) == (None if is_down else Pod(is_silent=True))
 
 
 @pytest.mark.slow
@@ -103,9 +162,42 @@ def test_helm_test_requires_the_ready_voters_of_one_cluster():
     assert health_problem(target(3), healthy) is None
     assert "not ready: kvd-1" in health_problem(target(3), pods("VvV"))
     assert "expected 3 voters" in health_problem(target(3), pods("VVL"))
-    split = healthy | {2: healthy[2]._replace(cluster_id="2")}
+    split = healthy | {2: pods("VVV", cluster_id="2")[2]}
     assert "different clusters" in health_problem(target(3), split)
 
 
 def test_helm_test_ignores_the_values_of_a_rejected_upgrade():
     assert health_problem(target(1, scheme="https"), pods("VVV")) is None
+
+
+def test_helm_test_passes_with_a_working_backup():
+    assert health_problem(target(3), pods("VVV", BACKUP)) is None
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"kvd_backup_failing": 1}, "continuous backup failed"),
+        ({"kvd_backup_lag_seconds": 61}, "continuous backup failed"),
+        ({"kvd_backup_last_success_timestamp_seconds": 0}, "continuous backup failed"),
+        ({"kvd_backup_failing": 1, "kvd_backup_not_owner": 1}, "another cluster"),
+    ],
+)
+@pytest.mark.parametrize("ordinal", [0, 2])
+def test_helm_test_fails_if_the_backup_is_not_working(change, reason, ordinal):
+    reports = pods("VVV", BACKUP) | {ordinal: pods("VVV", BACKUP | change)[ordinal]}
+    assert reason in health_problem(target(3), reports)
+
+
+@pytest.mark.parametrize(
+    ("file", "days", "fails"),
+    [
+        ("cert-file", 0.01, False),
+        ("cert-file", -0.01, True),
+        ("peer-trusted-ca-file", -3, True),
+        ("client-certificate", -3, False),
+    ],
+)
+def test_helm_test_fails_if_a_members_certificate_has_expired(file, days, fails):
+    reports = pods("VVV", {f'kvd_certificate_days_left{{file="{file}"}}': days})
+    assert ("has expired" in str(health_problem(target(3), reports))) == fails

@@ -1,4 +1,4 @@
-# docs/operations/helm.rst explains how to use these values.
+# docs/operations/helm.rst explains how to use these values, and which of them can change later.
 
 # The name of all objects, by default derived from the release. Never change it later.
 fullnameOverride: ""
@@ -54,7 +54,7 @@ service:
 
 clusterDomain: cluster.local
 
-# Kubernetes does not allow changing these after the installation.
+# An upgrade alone cannot change these (docs/operations/helm.rst, Enlarge the volumes).
 persistence:
   # The default quota is at most a sixth of this: about 1.3 GiB, or 2 GiB from 13Gi.
   size: 8Gi

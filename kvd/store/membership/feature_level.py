@@ -62,4 +62,8 @@ RESUMABLE_WATCHES: Final = 7
 RESUMABLE_RANGE_WATCHES: Final = 8
 
 NEWEST: Final = 8
-"""The highest feature level that this release supports."""
+"""
+The highest feature level that this release supports.
+
+The Helm chart's preflight hook imports this name from the image of any release.
+"""

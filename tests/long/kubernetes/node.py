@@ -14,6 +14,8 @@ from tests.long.kubernetes.control_plane import (
 )
 
 IMAGE = "localhost/kvd"
+OTHER_DOMAIN = "example.org"
+"""DNS serves this domain too, so that a release can move to it."""
 _POD_NETWORK = "10.10.0.0/16"
 _SOCKET = Path("/run/containerd/containerd.sock")
 _HOSTS = Path("/run/hosts")
@@ -106,7 +108,9 @@ class Node:
         """Give dnsmasq the names of Services and pods that cluster DNS would serve."""
         published = None
         while not self._stopping.wait(1):
-            if (hosts := "".join(self._host_lines())) != published:
+            hosts = "".join(self._host_lines())
+            hosts += hosts.replace("cluster.local", OTHER_DOMAIN)
+            if hosts != published:
                 (_HOSTS / ".new").write_text(hosts)
                 (_HOSTS / ".new").rename(_HOSTS / "cluster")
                 published = hosts

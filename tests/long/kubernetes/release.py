@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import re
+import shutil
 import socket
 import ssl
 import threading
@@ -113,6 +114,17 @@ class Release:
         command = ["upgrade", "kvd", CHART, "--reuse-values", "--set", values]
         return self.helm(*command, check=check)
 
+    def uninstall(self):
+        self.helm("uninstall", "kvd")
+        wait_for(lambda: not self.pods(), "all pods to stop")
+
+    def endpoints(self, service="kvd"):
+        """Return the addresses to which a Service sends clients."""
+        subsets = self.api.get(f"{self.path}/endpoints/{service}").get("subsets")
+        return {
+            it["ip"] for group in subsets or () for it in group.get("addresses", ())
+        }
+
     def kvctl(self, *words):
         command = ["kvctl", "--total-timeout=30s", "--timeout=30s", *words]
         output = self.kubectl("exec", "kvd-0", "--", *command, check=False)
@@ -190,8 +202,8 @@ class Release:
         leader = self.query(pods[0], "maintenance/status")["leader"]
         return next(pod for pod in pods if self.member_id(pod) == leader)
 
-    def settle(self, size):
-        """Wait until ``size`` pods are current and ready, and are the only voters."""
+    def wait_for_rollout(self, size):
+        """Wait until there are ``size`` pods, which are current and ready."""
         path = f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/kvd"
         counts = ("replicas", "updatedReplicas", "availableReplicas")
 
@@ -201,16 +213,21 @@ class Release:
                 "generation"
             ] and all(it["status"].get(name, 0) >= count for name in counts)
 
+        for count in range(1, size + 1):  # Each pod gets its own timeout.
+            wait_for(lambda: is_rolled_out(count), f"{count} updated pods")
+        wait_for(lambda: len(self.pods()) == size, "surplus pods to stop")
+        wait_for(lambda: all(it.is_ready for it in self.pods().values()), "ready pods")
+
+    def settle(self, size):
+        """Wait until ``size`` pods are current and ready, and are the only voters."""
+
         def has_voters():
             voters = [
                 it.get("name") for it in self.members() if not it.get("isLearner")
             ]
             return sorted(map(str, voters)) == [f"kvd-{n}" for n in range(size)]
 
-        for count in range(1, size + 1):  # Each pod gets its own timeout.
-            wait_for(lambda: is_rolled_out(count), f"{count} updated pods")
-        wait_for(lambda: len(self.pods()) == size, "surplus pods to stop")
-        wait_for(lambda: all(it.is_ready for it in self.pods().values()), "ready pods")
+        self.wait_for_rollout(size)
         wait_for(has_voters, self.members)
 
 
@@ -337,6 +354,31 @@ class Writer(_Client):
         self.pauses[name] = timeouts
 
 
+def create_custom_resource_definitions():
+    """Let the API server store the objects for cert-manager and Prometheus."""
+    schema = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
+    version = {"name": "v1", "served": True, "storage": True}
+    for group, kind in (
+        ("cert-manager.io", "Certificate"),
+        ("monitoring.coreos.com", "ServiceMonitor"),
+        ("monitoring.coreos.com", "PrometheusRule"),
+    ):
+        plural = f"{kind.lower()}s"
+        definition = {
+            "apiVersion": "apiextensions.k8s.io/v1",
+            "kind": "CustomResourceDefinition",
+            "metadata": {"name": f"{plural}.{group}"},
+            "spec": {
+                "group": group,
+                "scope": "Namespaced",
+                "names": {"kind": kind, "plural": plural},
+                "versions": [version | {"schema": {"openAPIV3Schema": schema}}],
+            },
+        }
+        run("kubectl", "apply", "--filename=-", stdin=json.dumps(definition))
+    run("kubectl", "wait", "--for=condition=Established", "crd", "--all")
+
+
 def create_aws_secret(release, endpoint):
     """Put the credentials for an S3 server into the Secret ``aws``."""
     release.kubectl(
@@ -347,12 +389,15 @@ def create_aws_secret(release, endpoint):
     )
 
 
-def create_certificates(release, directory):
+def create_certificates(release, directory, prefix=""):
     """
     Issue the certificate that the chart would request from cert-manager.
 
-    It goes into the Secret ``tls``. That in ``one-way`` cannot authenticate a client.
+    It goes into the Secret ``tls``. That in ``one-way`` cannot authenticate a client,
+    and that in ``expired`` is self-signed and has expired.
+    Each call creates a new CA.
 
+    :param prefix: precedes the names of the Secrets.
     :return: the TLS context of a client whose certificate names the user root.
     """
     values = "tls.certManager.issuerRef.name=ca"
@@ -380,12 +425,18 @@ def create_certificates(release, directory):
             "-subj", f"/CN={name}", *options,
             "-keyout", directory / f"{file}.key", "-out", directory / f"{file}.crt",
         )  # fmt: skip
+    run(
+        "openssl", "x509", "-in", directory / "tls.crt", "-key", directory / "tls.key",
+        "-days", "0", "-out", directory / "expired.crt",
+    )  # fmt: skip
+    shutil.copy(directory / "tls.key", directory / "expired.key")
     create = ["create", "secret", "generic"]
-    for secret in ("tls", "one-way"):
+    for secret in ("tls", "one-way", "expired"):
         files = [
             f"--from-file=tls.{it}={directory / secret}.{it}" for it in ("crt", "key")
         ]
-        release.kubectl(*create, secret, f"--from-file={directory}/ca.crt", *files)
+        files.append(f"--from-file={directory}/ca.crt")
+        release.kubectl(*create, prefix + secret, *files)
     tls = ssl.create_default_context(cafile=directory / "ca.crt")
     tls.check_hostname = False  # kvctl checks the names.
     tls.load_cert_chain(directory / "root.crt", directory / "root.key")

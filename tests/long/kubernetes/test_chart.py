@@ -1,10 +1,19 @@
 """The objects that the Helm chart renders."""
 
+import json
+import os
+import shutil
+
 import pytest
 import yaml
 
 from tests.long.kubernetes.control_plane import ROOT, run
-from tests.long.kubernetes.release import BASE, CHART, create_namespace
+from tests.long.kubernetes.release import (
+    BASE,
+    CHART,
+    create_custom_resource_definitions,
+    create_namespace,
+)
 
 BUILT_IN = (
     "tls.existingSecret=tls,auth.rootPasswordSecret=root,networkPolicy.enabled=true,"
@@ -148,3 +157,67 @@ def test_pods_get_no_api_access_without_rbac():
     assert ("Role", "kvd") not in objects
     assert not pod["automountServiceAccountToken"]
     assert "httpGet" in pod["containers"][0]["startupProbe"]
+
+
+@pytest.fixture
+def namespace(control_plane):
+    """A namespace for releases whose pods never run."""
+    name = f"objects-{os.urandom(3).hex()}"
+    create_namespace(name)
+    yield name
+    run("kubectl", "-n", name, "delete", "statefulsets", "--all")
+
+
+def deploy(namespace, values, chart=CHART):
+    """Install or upgrade the release ``store``, and return Helm's output."""
+    command = ["upgrade", "--install", "store", chart, "-n", namespace, "--no-hooks"]
+    return run("helm", *command, "--set", values, check=False)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [("", "store-kvd"), ("", "other"), ("store-kvd", ""), ("own", "other")],
+)
+def test_upgrade_cannot_change_the_name_or_the_labels(namespace, before, after):
+    values = f"{BASE},readReplicaCount=1,fullnameOverride="
+    assert "STATUS: deployed" in deploy(namespace, values + before)
+    services = ("kubectl", "-n", namespace, "get", "services", "-o", "yaml")
+    deployed = run(*services)
+    assert f'Keep fullnameOverride="{before}"' in deploy(namespace, values + after)
+    assert run(*services) == deployed
+    assert "STATUS: deployed" in deploy(namespace, values + before)
+
+
+def test_parent_chart_can_add_a_second_cluster_under_an_alias(namespace, tmp_path):
+    shutil.copytree(CHART, tmp_path / "charts/kvd")
+    chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": []}
+    values = []
+    for alias in ("kvd-2", "kvd"):
+        chart["dependencies"].append({"name": "kvd", "version": "*", "alias": alias})
+        (tmp_path / "Chart.yaml").write_text(json.dumps(chart))
+        values += [f"{alias}.image.repository=kvd", f"{alias}.fullnameOverride={alias}"]
+        assert "STATUS: deployed" in deploy(namespace, ",".join(values), tmp_path)
+    renamed = ",".join([*values, "kvd.fullnameOverride=other"])
+    assert 'Keep fullnameOverride="kvd"' in deploy(namespace, renamed, tmp_path)
+
+
+@pytest.mark.parametrize("is_owned", [False, True])
+def test_upgrade_cannot_delete_the_owner_of_the_tls_secret(namespace, is_owned):
+    create_custom_resource_definitions()
+    deploy(namespace, f"{BASE},tls.certManager.issuerRef.name=ca")
+    get_uid = ("get", "certificate", "store-kvd", "-o", "jsonpath={.metadata.uid}")
+    owner = {"apiVersion": "cert-manager.io/v1", "kind": "Certificate"}
+    owner |= {"name": "store-kvd", "uid": run("kubectl", "-n", namespace, *get_uid)}
+    metadata = {"name": "store-kvd-tls", "ownerReferences": [owner] * is_owned}
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata}
+    run("kubectl", "-n", namespace, "create", "-f", "-", stdin=json.dumps(secret))
+    output = deploy(namespace, f"{BASE},tls.existingSecret=store-kvd-tls")
+    assert ("would delete the Secret" if is_owned else "STATUS: deployed") in output
+
+
+def test_generated_secret_is_protected_from_helm_and_from_argo_cd():
+    secret = render("replicaCount=3")["Secret", "kvd-autopilot"]
+    assert secret["metadata"]["annotations"] == {
+        "helm.sh/resource-policy": "keep",
+        "argocd.argoproj.io/sync-options": "Prune=false",
+    }

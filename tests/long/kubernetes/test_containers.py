@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from tests.long.kubernetes.control_plane import ADDRESS, ROOT, run, wait_for
-from tests.long.kubernetes.node import IMAGE, ctr
+from tests.long.kubernetes.node import IMAGE, OTHER_DOMAIN, ctr
 from tests.long.kubernetes.release import (
     BASE,
     CHART,
@@ -29,7 +29,7 @@ from tests.long.kubernetes.release import (
 )
 from tests.long.s3.seaweedfs import BUCKET, run_seaweedfs
 from tests.support.polling import until
-from tests.support.releases import upgrade_sources, versions_since
+from tests.support.releases import PREVIOUS, upgrade_sources, versions_since
 
 VOTERS = ("kvd-0", "kvd-1", "kvd-2")
 
@@ -191,6 +191,130 @@ def test_upgrade_repairs_an_installation_that_never_started(release):
     release.settle(1)
 
 
+@pytest.mark.parametrize(
+    "mistake", ["auth.rootPasswordSecret=misspelled", "config.audit-log=/missing/log"]
+)
+def test_single_member_recovers_from_a_failed_upgrade(release, mistake):
+    release.install("replicaCount=1")
+    release.settle(1)
+    release.kvctl("put", "color", "red")
+    correction = f"{mistake.partition('=')[0]}="
+    for repair in (
+        lambda: release.helm("rollback", "kvd", "1"),
+        lambda: release.upgrade(correction),
+    ):
+        old = release.pods()["kvd-0"]
+        release.upgrade(mistake)
+        wait_for(lambda: release.pods().get("kvd-0", old) != old, "a new pod")
+        repair()
+        release.settle(1)
+        assert release.kvctl("get", "color") == "color\nred\n"
+
+
+def test_failed_upgrade_can_be_rolled_back_after_all_pods_were_deleted(release):
+    release.install()
+    release.settle(3)
+    release.kvctl("put", "color", "red")
+    release.upgrade("autopilot.existingSecret=misspelled")
+    release.kubectl("delete", "pod", *VOTERS)
+    assert "replicaCount=3 first" in release.upgrade("replicaCount=1", check=False)
+    release.helm("rollback", "kvd", "1")
+    release.kubectl("delete", "pod", *VOTERS, "--ignore-not-found")
+    release.settle(3)
+    assert release.kvctl("get", "color") == "color\nred\n"
+
+
+def test_generated_secret_survives_being_named_in_the_upgrade_of_the_chart(release):
+    chart = ROOT / f"build/kubernetes/{PREVIOUS}/deploy/helm/kvd"
+    release.install("replicaCount=1", chart)
+    release.settle(1)
+    release.upgrade("autopilot.existingSecret=kvd-autopilot")
+    release.kubectl("get", "secret", "kvd-autopilot")
+    release.kubectl("delete", "pod", "kvd-0")
+    release.settle(1)
+
+
+def colors(release):
+    """Read a key from each pod to which the Service leads."""
+    addresses = release.endpoints()
+    return [
+        b64decode(release.query(pod, "kv/range", key=b"color")["kvs"][0]["value"])
+        for pod in release.pods().values()
+        if pod.address in addresses
+    ]
+
+
+@pytest.mark.parametrize("kept", [b"new", b"old"])
+def test_growth_onto_the_volumes_of_an_earlier_cluster_serves_one_store(release, kept):
+    release.install()
+    release.settle(3)
+    release.kvctl("put", "color", "old")
+    release.uninstall()
+    release.kubectl("delete", "pvc", "data-kvd-0")
+    release.install("replicaCount=1")
+    release.settle(1)
+    release.kvctl("put", "color", "new")
+
+    def grow():
+        release.upgrade("replicaCount=3")
+        for name in VOTERS[1:]:
+            release.wait_for_log(name, "belongs to another cluster than that of kvd-0")
+        time.sleep(5 * ELECTION_SECONDS)  # The kubelet probes them meanwhile.
+        assert colors(release) == [b"new"]
+
+    grow()
+    if kept == b"new":
+        release.helm("rollback", "kvd", "1")
+        release.settle(1)
+        grow()
+        release.kubectl("delete", "pod", "kvd-0")
+        wait_for(release.endpoints, "kvd-0 to return")
+        assert colors(release) == [b"new"]
+    emptied = VOTERS[1:] if kept == b"new" else VOTERS[:1]
+    release.kubectl("delete", "--wait=false", *(f"pvc/data-{it}" for it in emptied))
+    release.kubectl("delete", "pod", *emptied)
+    release.settle(3)
+    wait_for(lambda: colors(release) == [kept] * 3, lambda: colors(release))
+
+
+def test_cluster_continues_from_the_snapshot_of_one_volume(release, tmp_path):
+    def scale(size):
+        release.kubectl("scale", "statefulset/kvd", f"--replicas={size}")
+        wait_for(lambda: len(release.pods()) == size, f"{size} pods")
+
+    release.install()
+    release.settle(3)
+    release.kvctl("put", "color", "old")
+    assert colors(release) == [b"old"] * 3
+    volume = release.volume("kvd-0")
+    release.pods()["kvd-0"].signal("SIGSTOP")
+    run("cp", "-a", volume / "data", tmp_path)
+    release.pods()["kvd-0"].signal("SIGCONT")
+    last = release.query(release.leader(), "kv/put", key=b"color", value=b"new")
+
+    scale(0)
+    release.kubectl("delete", "pvc", "data-kvd-1", "data-kvd-2")
+    shutil.rmtree(volume / "data")
+    run("cp", "-a", tmp_path / "data", volume)
+    scale(1)
+    release.wait_for_log("kvd-0", "starting member")
+    release.kubectl("exec", "kvd-0", "--", "touch", "/var/lib/kvd/force-new-cluster")
+    release.kubectl("delete", "pod", "kvd-0")
+    scale(3)
+    release.settle(3)
+    release.helm("test", "kvd")
+    assert colors(release) == [b"old"] * 3
+    header = release.query(release.leader(), "kv/range", key=b"color")["header"]
+    assert int(header["revision"]) > int(last["header"]["revision"])
+
+
+def test_helm_test_fails_if_the_certificate_has_expired(release, tmp_path):
+    create_certificates(release, tmp_path)
+    release.install("replicaCount=1,tls.existingSecret=expired")
+    wait_for(release.endpoints, "a ready pod")
+    assert "has expired" in release.helm("test", "kvd", check=False)
+
+
 def test_rollout_of_a_one_way_certificate_stops_at_the_first_pod(release, tmp_path):
     release.tls = create_certificates(release, tmp_path)
     release.install("tls.existingSecret=tls")
@@ -208,20 +332,14 @@ def test_rollout_of_a_one_way_certificate_stops_at_the_first_pod(release, tmp_pa
 
 
 def test_read_replicas_join_behind_their_own_service_and_never_vote(release, tmp_path):
-    def addresses(service):
-        subsets = release.api.get(f"{release.path}/endpoints/{service}").get("subsets")
-        return {
-            it["ip"] for group in subsets or () for it in group.get("addresses", ())
-        }
-
     release.tls = create_certificates(release, tmp_path)
     release.install("tls.existingSecret=tls,readReplicaCount=1")
     release.settle(3)
     voters = release.pods()
     release.upgrade("readReplicaCount=2")
-    wait_for(lambda: len(addresses("kvd-replica")) == 2, "two ready replicas")
+    wait_for(lambda: len(release.endpoints("kvd-replica")) == 2, "two ready replicas")
     assert release.pods() == voters
-    assert addresses("kvd") == {pod.address for pod in voters.values()}
+    assert release.endpoints() == {pod.address for pod in voters.values()}
     budget = json.loads(release.kubectl("get", "pdb", "kvd", "-o", "json"))["status"]
     assert budget["expectedPods"] == 3
     endpoint = f"https://kvd-replica.{release.namespace}.svc.cluster.local:2379"
@@ -481,6 +599,48 @@ def test_empty_cluster_waits_beside_its_archive_until_one_value_restores_it(
         assert [b64decode(it["key"]) for it in found] == [b"after", b"before"]
         with release.connect(pod.address, 30) as connection:
             assert call(connection, "auth/authenticate", **alice)["token"]
+
+
+def test_backup_continues_after_a_move_to_tls_and_to_another_domain(
+    release, archive, tmp_path
+):
+    def reinstall(values):
+        saved = tmp_path / "my-values.yaml"
+        release.helm("test", "kvd")
+        saved.write_text(release.helm("get", "values", "kvd", "-o", "yaml"))
+        release.helm("uninstall", "kvd", "--wait")
+        release.kubectl("delete", "pvc", "-l", "app.kubernetes.io/instance=kvd")
+        values += f",backup.restoreFrom={archive}"
+        release.helm("install", "kvd", CHART, "--wait", "-f", saved, "--set", values)
+        release.settle(3)
+
+    release.install(f"backup.url={archive},backup.credentialsSecret=aws")
+    release.settle(3)
+    release.kvctl("put", "color", "plain")
+
+    release.tls = create_certificates(release, tmp_path)
+    reinstall("tls.existingSecret=tls")
+    assert colors(release) == [b"plain"] * 3
+    release.kvctl("put", "color", "tls")
+    wait_for_backup(release)  # The host names are the same, so this needs no command.
+
+    release.tls = None
+    reinstall(f"tls.existingSecret=,clusterDomain={OTHER_DOMAIN}")
+    assert colors(release) == [b"tls"] * 3
+    assert "belongs to another cluster" in release.helm("test", "kvd", check=False)
+    release.kvctl("backup", "take-over")
+    release.kvctl("put", "color", "moved")
+    reinstall("clusterDomain=cluster.local")
+    assert colors(release) == [b"moved"] * 3
+
+
+def test_helm_test_fails_if_the_bucket_is_misspelled(release, archive):
+    release.install(f"replicaCount=1,backup.url={archive},backup.credentialsSecret=aws")
+    release.settle(1)
+    release.helm("test", "kvd")
+    release.upgrade("backup.url=s3://misspelled/kvd")
+    release.settle(1)
+    assert "backup is not working" in release.helm("test", "kvd", check=False)
 
 
 def test_full_store_rejects_writes_and_stays_within_the_memory_limit(release):

@@ -16,12 +16,16 @@ from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
+from types import MappingProxyType
 from typing import NamedTuple
 
 # Autopilot takes the vote from a leaving member only if this many voters remain.
 VOTERS_MIN = 3
 # A StatefulSet stops all surplus pods at once, and each must hand over its vote.
 REMOVALS_MAX = 2
+METRICS_PORT = 2381
+# As in the alert KvdBackupLagging.
+BACKUP_LAG_SECONDS_MAX = 60
 
 
 class Target(NamedTuple):
@@ -31,14 +35,14 @@ class Target(NamedTuple):
     :ivar name: the name of the voters' StatefulSet and of the client Service.
     :ivar size: ``replicaCount``.
     :ivar peer_urls: the peer URL of every possible pod, by ordinal.
-    :ivar restores: whether ``restore-from`` is set.
+    :ivar feature_level: the highest feature level that its image supports.
     """
 
     name: str
     size: int
     peer_urls: list[str]
-    restores: bool
     timeout_seconds: int
+    feature_level: int = sys.maxsize
 
     def pod_names(self, ordinals: Iterable[int]) -> str:
         """List pods for a message."""
@@ -46,21 +50,53 @@ class Target(NamedTuple):
 
 
 class Pod(NamedTuple):
-    """What a running pod reports. The defaults describe one that is not a member."""
+    """
+    What a pod reports. The defaults describe one that is not a member.
+
+    :ivar is_silent: whether it has not responded, although it may be running.
+    :ivar metrics: the samples of ``/metrics``, by name and labels.
+    """
 
     is_ready: bool = False
-    cluster_size: int = 0  # 0 without autopilot
-    cluster_id: str = ""
-    voter_urls: frozenset[str] = frozenset()
+    is_silent: bool = False
+    metrics: Mapping[str, float] = MappingProxyType({})
+
+    def metric(self, name: str) -> float:
+        """Return the value of a metric without labels, or 0 if it is missing."""
+        return self.metrics.get(name, 0)
+
+    def metric_by_label(self, name: str) -> dict[str, float]:
+        """Return the values of a metric that has one label, by that label's value."""
+        return {
+            sample.split('"')[1]: value
+            for sample, value in self.metrics.items()
+            if sample.startswith(f"{name}{{")
+        }
+
+    @property
+    def cluster_size(self) -> int:
+        """The intended number of voters, or 0 without autopilot."""
+        return int(self.metric("kvd_cluster_size"))
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster's ID, or "" if the pod is not a member."""
+        return "".join(self.metric_by_label("kvd_cluster_id"))
+
+    @property
+    def voter_urls(self) -> set[str]:
+        """The peer URLs of the voters that this member knows."""
+        return set(self.metric_by_label("kvd_voter"))
 
 
 def query_pod(target: Target, ordinal: int) -> Pod | None:
-    """Return a pod's report, or None if it does not respond."""
+    """Return a pod's report, or None if it does not exist or kvd is not running."""
 
     def get(path: str) -> str:
         # The short name resolves even if the target has the wrong clusterDomain.
         host = f"{target.name}-{ordinal}.{target.name}-members"
-        with closing(HTTPConnection(host, 2381, target.timeout_seconds)) as connection:
+        connection = HTTPConnection(host, METRICS_PORT, target.timeout_seconds)
+        with closing(connection):
             connection.request("GET", path)
             response = connection.getresponse()
             return response.read().decode() if response.status == 200 else ""
@@ -68,25 +104,32 @@ def query_pod(target: Target, ordinal: int) -> Pod | None:
     try:
         # /readyz does a linearizable read, so a ready pod then lists current voters.
         is_ready = bool(get("/readyz"))
-        metrics = get("/metrics")
-    except (OSError, HTTPException):
-        return None
-    return Pod(
-        is_ready=is_ready,
-        cluster_size=int(
-            "".join(re.findall(r"\nkvd_cluster_size (\d+)", metrics)) or 0
-        ),
-        cluster_id="".join(re.findall(r'\nkvd_cluster_id{cluster_id="(\w+)', metrics)),
-        voter_urls=frozenset(re.findall(r'\nkvd_voter{peer_urls="(.*)"', metrics)),
-    )
+        samples = re.findall(r"(?m)^(\w.*) (\S+)$", get("/metrics"))
+    except (OSError, HTTPException) as error:
+        is_down = isinstance(error, ConnectionRefusedError) or (
+            isinstance(error, socket.gaierror) and error.errno != socket.EAI_AGAIN
+        )
+        return None if is_down else Pod(is_silent=True)
+    return Pod(is_ready, metrics={name: float(value) for name, value in samples})
 
 
 def query_pods(target: Target) -> dict[int, Pod]:
-    """Return the reports of all pods that respond, by ordinal."""
+    """Return the reports of all pods that are not down, by ordinal."""
     ordinals = range(len(target.peer_urls))
     with ThreadPoolExecutor(len(ordinals)) as pool:
         pods = pool.map(lambda ordinal: query_pod(target, ordinal), ordinals)
     return {ordinal: pod for ordinal, pod in enumerate(pods) if pod is not None}
+
+
+def image_feature_level() -> int:
+    """Return the highest feature level that the kvd in this image supports."""
+    try:
+        # This is private to kvd, but every release has it.
+        from kvd.store.membership.feature_level import NEWEST  # noqa: PLC0415
+    except ImportError:
+        sys.stderr.write("not checking the feature level: python3 cannot import kvd\n")
+        return sys.maxsize
+    return NEWEST
 
 
 def option_problem(environ: Mapping[str, str]) -> str | None:
@@ -106,23 +149,32 @@ def option_problem(environ: Mapping[str, str]) -> str | None:
 
 
 def change_problem(
-    target: Target, pods: Mapping[int, Pod], *, has_run: bool = True
+    target: Target, pods: Mapping[int, Pod], deployed_size: int
 ) -> str | None:
-    """Return why deploying ``target`` could cost the quorum, or None if it is safe."""
+    """
+    Return why deploying ``target`` could cost the quorum, or None if it is safe.
+
+    :param deployed_size: the current ``replicaCount``, or 0 if the release has never
+        had a cluster.
+    """
     ready = {ordinal for ordinal, pod in pods.items() if pod.is_ready}
-    urls = {url for ordinal in ready or pods for url in pods[ordinal].voter_urls}
+    witnesses = [pods[ordinal] for ordinal in ready or pods]
+    urls = {url for pod in witnesses for url in pod.voter_urls}
     if not urls:
-        if not has_run or (target.restores and pods.keys() == set(range(target.size))):
-            return None
+        return _blind_change_problem(target, pods, deployed_size)
+    level = int(max(pod.metric("kvd_feature_level") for pod in witnesses))
+    if level > target.feature_level:
         return (
-            "no pod reports the cluster's members. Check the pods' logs, and that no "
-            "NetworkPolicy keeps this Job from port 2381"
+            f"the cluster is at feature level {level}, but this image supports only "
+            f"level {target.feature_level}. Keep the current image, and undo any other "
+            "change with helm upgrade instead of helm rollback"
         )
     if foreign := urls - set(target.peer_urls):
         return (
             f"a voter has the peer URL {min(foreign)}, but the pods would use URLs "
             f"like {target.peer_urls[0]}. A rolling upgrade cannot turn TLS on or off "
-            "or change clusterDomain. Restore a backup into a new release instead"
+            "or change clusterDomain. Reinstall from the backup instead "
+            "(docs/operations/helm.rst, Reinstall with other settings)"
         )
     voters = {target.peer_urls.index(url) for url in urls}
     if target.size != len(voters) and not all(pods[it].cluster_size for it in ready):
@@ -130,6 +182,26 @@ def change_problem(
     return _removal_problem(target, voters, ready) or _restart_problem(
         target, voters, ready
     )
+
+
+def _blind_change_problem(
+    target: Target, pods: Mapping[int, Pod], deployed_size: int
+) -> str | None:
+    """Judge a change that may be the repair of a release in which no member runs."""
+    # Only pods that run have a quorum to lose, and a single pod loses it in any change.
+    silent = {it for it, pod in pods.items() if pod.is_silent and it < deployed_size}
+    if silent and deployed_size > 1:
+        return (
+            "no pod reports the cluster's members, and these do not respond: "
+            f"{target.pod_names(silent)}. Check that no NetworkPolicy keeps this Job "
+            "from DNS or from port 2381"
+        )
+    if target.size < deployed_size:
+        return (
+            "no pod reports the cluster's members, so the surplus pods may be voters. "
+            f"Repair the release with replicaCount={deployed_size} first"
+        )
+    return None
 
 
 def _removal_problem(target: Target, voters: set[int], ready: set[int]) -> str | None:
@@ -141,7 +213,9 @@ def _removal_problem(target: Target, voters: set[int], ready: set[int]) -> str |
     if target.size < VOTERS_MIN or len(removed) > REMOVALS_MAX:
         return (
             f"removing {target.pod_names(removed)} would cost the quorum. One change "
-            f"can remove at most {REMOVALS_MAX} members, and must leave {VOTERS_MIN}"
+            f"can remove at most {REMOVALS_MAX} members, and must leave {VOTERS_MIN}. "
+            "Shrink in steps, or reinstall from the backup "
+            "(docs/operations/helm.rst, Reinstall with other settings)"
         )
     if missing := (kept | voters) - (voters & ready):
         return (
@@ -162,31 +236,73 @@ def _restart_problem(target: Target, voters: set[int], ready: set[int]) -> str |
             return (
                 f"restarting {target.pod_names([ordinal])} would cost the quorum, "
                 f"because these pods are not ready: {target.pod_names(down)}. Bring "
-                "them back first"
+                "them back first. If only this change can do that, skip the check, and "
+                "delete those pods as soon as Helm has finished"
             )
     return None
 
 
 def health_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
-    """Return why the pods are not the ready voters of one cluster, or None."""
+    """Return what is wrong with the voters, their certificates or the backup."""
     # After a rejected upgrade, helm test runs with values that were never deployed.
     size = max((pod.cluster_size for pod in pods.values()), default=0) or target.size
     expected = set(range(size))
+    # An expired certificate also keeps a restarted pod from becoming ready.
+    if problem := _certificate_problem(target, pods):
+        return problem
     if down := expected - {ordinal for ordinal, pod in pods.items() if pod.is_ready}:
-        return f"these pods are not ready: {target.pod_names(down)}"
+        return f"these pods are not ready: {target.pod_names(down)}. Their logs say why"
     if len({pods[ordinal].cluster_id for ordinal in expected}) > 1:
         return "the pods belong to different clusters"
     for ordinal in expected:
         if len(urls := pods[ordinal].voter_urls) != size:
             return f"expected {size} voters, but found {', '.join(sorted(urls))}"
+    return _backup_problem(target, {ordinal: pods[ordinal] for ordinal in expected})
+
+
+def _certificate_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
+    for ordinal, pod in pods.items():
+        for file, days in pod.metric_by_label("kvd_certificate_days_left").items():
+            if days <= 0 and file != "client-certificate":
+                return (
+                    f"a certificate in the {file} of {target.pod_names([ordinal])} has "
+                    "expired. Renew it in its Secret, which needs no restart"
+                )
+    return None
+
+
+def _backup_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
+    for ordinal, pod in pods.items():
+        lag_seconds = pod.metrics.get("kvd_backup_lag_seconds")
+        if lag_seconds is None:
+            continue  # The pod has no backup-url.
+        name = target.pod_names([ordinal])
+        if pod.metric("kvd_backup_not_owner"):
+            return (
+                "the backup is not working, because the archive belongs to another "
+                "cluster (docs/operations/helm.rst, Restore from the backup)"
+            )
+        if (
+            pod.metric("kvd_backup_failing")
+            or not pod.metric("kvd_backup_last_success_timestamp_seconds")
+            or lag_seconds > BACKUP_LAG_SECONDS_MAX
+        ):
+            return (
+                f"the backup is not working according to {name}. Look for "
+                '"continuous backup failed" in the logs of the pods'
+            )
     return None
 
 
 def preflight(target: Target) -> None:
     """Exit with the reason if an upgrade or a rollback is invalid or unsafe."""
     has_run = any(name.endswith("_INITIAL_CLUSTER_STATE") for name in os.environ)
+    # The chart of 2.0.0 did not record the size.
+    deployed_size = int(os.environ.get("DEPLOYED_SIZE", target.size)) if has_run else 0
     if problem := option_problem(os.environ) or change_problem(
-        target, query_pods(target), has_run=has_run
+        target._replace(feature_level=image_feature_level()),
+        query_pods(target),
+        deployed_size,
     ):
         sys.exit(
             f"Nothing was changed: {problem}. See "

@@ -48,6 +48,17 @@ metadata:
     {{- include "kvd.labels" (first .) | nindent 4 }}
 {{- end }}
 
+{{/*
+Whether this chart has created an object for this release, which may contain other charts.
+The argument lists the context and the result of a lookup.
+*/}}
+{{- define "kvd.isOwn" -}}
+{{- $release := dig "metadata" "annotations" "meta.helm.sh/release-name" "" (last .) }}
+{{- $chart := dig "metadata" "labels" "helm.sh/chart" "" (last .) }}
+{{- $pattern := printf "^%s-[0-9]+[.]" (first .).Chart.Name }}
+{{- if and (eq $release (first .).Release.Name) (regexMatch $pattern $chart) }}true{{ end }}
+{{- end }}
+
 {{/* The reused values of a 2.0.0 release have no rbac section. */}}
 {{- define "kvd.usesApi" -}}
 {{ if dig "create" true (.Values.rbac | default dict) }}true{{ end }}

@@ -5,8 +5,7 @@
 {{- $peerUrls = append $peerUrls (printf "%s://%s-%d.%s:2380" (include "kvd.scheme" $) $name . (include "kvd.memberDomain" $)) }}
 {{- end }}
 {{- $timeout := add1 (include "kvd.requestSeconds" .) }}
-{{- $restores := hasKey (include "kvd.options" . | fromYaml) "restore-from" }}
-{{- $target := dict "name" $name "size" .Values.replicaCount "peer_urls" $peerUrls "restores" $restores "timeout_seconds" $timeout }}
+{{- $target := dict "name" $name "size" .Values.replicaCount "peer_urls" $peerUrls "timeout_seconds" $timeout }}
 
 {{- /* A rollback runs the hooks of its target, so no revision omits pre-rollback. */}}
 {{- $isSkipped := eq (int .Values.preflight.skipRevision) .Release.Revision }}
@@ -50,6 +49,9 @@ spec:
           args: [{{ $job }}, {{ toJson $target | quote }}]
           env:
             - {name: POD_NAME, value: {{ $name }}-0}
+            - name: DEPLOYED_SIZE
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}-state, key: replicaCount, optional: true}
             {{- range include "kvd.environment" . | fromYamlArray }}
             {{- /* The upgrade that is being checked may be the one that creates a source. */}}
             {{- range pick (.valueFrom | default dict) "secretKeyRef" "configMapKeyRef" }}
