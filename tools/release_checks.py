@@ -103,6 +103,11 @@ CHECKS = (
         resources=(TIMELY_CPU,),
     ),
     Check(
+        "helm-values BUILD=native",
+        (*KUBERNETES, "docs/operations/helm.rst"),
+        resources=(TIMELY_CPU,),
+    ),
+    Check(
         "upgrade BUILD=native",
         (*COMMON, "tests/long/upgrade/*"),
         "UPGRADE_FROM=previous",

@@ -87,6 +87,7 @@ jobs:
           - target: memory-limit
           - target: disk-budget
           - target: kubernetes ELECTION_TIMEOUT=5000
+          - target: helm-values ELECTION_TIMEOUT=5000
     steps:
       - uses: actions/checkout@v5
         with:

@@ -42,7 +42,7 @@ def test_release_check_compiles_kvd_if_the_native_build_is_missing(check, tmp_pa
     assert plan.returncode == 0, plan.stderr
     if check.inputs == EVERYTHING:
         return  # It builds or installs kvd itself.
-    if check.target == "kubernetes":
+    if check.target in {"kubernetes", "helm-values"}:
         assert "IMAGE_NATIVE=yes" in plan.stdout
         return
     assert "KVD_COMPILE=1" in plan.stdout
