@@ -1,4 +1,33 @@
-"""Delivers the store's changes to synced watchers, and lets the others catch up."""
+"""
+Delivers the store's changes to synced watchers, and lets the others catch up.
+
+Watchers start at different revisions, and their clients read at different speeds. A
+queue for each one would let a slow client use unlimited memory. A watcher therefore has
+only a *position* in the shared change log (see :mod:`kvd.store.mvcc.watchers`). This
+module moves watchers between the groups that read that log, and tells garbage
+collection which history they still need.
+
+The invariant is that a watcher receives every change from its position on, exactly once
+and in whole revisions, or else is notified that it was canceled. It never skips a
+change silently. Two rules keep this:
+
+* A watcher is either in the *live* group, or catching up, or paused because its client
+  is not reading. A catch-up group joins the live group only when it has reached that
+  group's position and neither is in the middle of a delivery.
+* A compaction does not free history that a group has yet to send. History that only a
+  paused watcher needs is kept only up to a limit of size and time. While writes wait
+  for space, compacted history is kept for the live group alone. A watcher is canceled
+  if the history that it needs is gone.
+
+For example, the client of a live watcher stops reading before revision 100. The watcher
+leaves the live group, which continues without it, and a compaction to 140 follows. If
+the client soon reads again, ``resume`` puts the watcher into a backlog. Calls of
+``notify_unsynced`` then deliver the revisions from 100 on, until it rejoins the live
+group. If the client stays away for two calls of ``release_stalled_watcher_history``,
+those revisions are freed, and the watcher is canceled when it resumes.
+
+See "Watchers" in ``docs/design/v3-store.rst``.
+"""
 
 from __future__ import annotations
 
