@@ -1,4 +1,44 @@
-"""An HTTP/2 server connection: transport I/O, timeouts, keepalive and shutdown."""
+"""
+An HTTP/2 server connection: transport I/O, timeouts, keepalive and shutdown.
+
+``FrameLayer`` implements the protocol without I/O. This module decides *when* it reads
+and writes. One connection can carry thousands of streams, and its client may send
+faster than the member can serve, stop reading, or vanish. The reactor also runs Raft,
+so the central rule is that no connection can occupy it for long or hold unlimited
+memory:
+
+* Input is parsed at once only if the scheduler has CPU time left and no earlier input
+  is waiting. Otherwise it is buffered in order, and the transport is paused beyond 16
+  KiB, so that TCP slows the client down.
+* While the transport's buffer is full, output stays in the frame layer. A client can
+  provoke control frames without reading them, so too many of those abort the
+  connection.
+* An operation on all streams, such as dropping them, runs in time slices. The streams
+  count against the memory budget, and a lost connection against ``connections-max``,
+  until they are gone. Reconnecting thus cannot evade either limit.
+* The port keeps only one deadline for each connection. ``time_out`` infers from the
+  state whether it was for an idle connection, an incomplete frame or request body, or a
+  close.
+
+A graceful shutdown must also leave the client in no doubt about which requests were
+accepted, although some may be in transit (RFC 9113 6.8). For example::
+
+    server                                client
+    GOAWAY (no last stream), PING  -->
+                                   <--    stream 7, sent before it saw the GOAWAY
+                                   <--    PING acknowledgment
+    GOAWAY (last stream 7)         -->
+    response on stream 7           -->
+    close
+
+The acknowledgment proves that the client has seen the first GOAWAY, so no more requests
+are in transit. If it does not arrive in time, the second GOAWAY is sent anyway. A
+request whose body is still incomplete then gets ``REFUSED_STREAM``, which is safe to
+retry. Streaming RPCs end with ``Unavailable``, which makes clients fail over.
+
+See "HTTP/2 and gRPC" in ``docs/design/http.rst``, and ``docs/design/admission.rst`` for
+the scheduler and the memory budget.
+"""
 
 from __future__ import annotations
 
@@ -274,6 +314,9 @@ class Http2Connection:
             # is left to time out.
             self._update_timeout()
         else:
+            # All streams share one deadline, which may have started before a stream
+            # did. Only a body that was also incomplete at the previous expiry has had a
+            # whole timeout.
             arriving = [it for it in arriving if not self._layer.bodies.is_waiting(it)]
             late = self._overdue_streams.intersection(arriving)
             self._overdue_streams = set(arriving)
