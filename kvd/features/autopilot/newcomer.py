@@ -1,4 +1,35 @@
-"""Decides whether a process without a Raft log bootstraps, joins or keeps waiting."""
+"""
+Decides whether a process without a Raft log bootstraps, joins or keeps waiting.
+
+An empty data directory looks the same on a new installation as on a member that has
+lost its disk. Bootstrapping in the second case would create an empty cluster beside the
+real one. A silent peer may have data, so neither a timeout nor a majority of empty
+peers can decide.
+
+The invariant is that a cluster bootstraps only if all of its initial members were empty
+at the same moment. In doubt, the process waits and says why:
+
+* It proposes a *bootstrap list* of member IDs and directory IDs only if every initial
+  member responds, and no peer has reported data since this process started (safety rule
+  1).
+* It writes that list to disk before it reports it, and then accepts no list with other
+  members, even after a crash. It bootstraps once all members report the same list, or
+  once a member that has bootstrapped lists this very directory (rule 2). A replaced
+  disk has another directory ID, so it cannot pass for one that was only slow.
+* If a cluster exists, the process reports that it wants to join under a random member
+  ID, and waits for the leader to add it (rule 3). It joins neither of two clusters.
+* With ``restore-from``, only the last of the initial members restores, and only while
+  no voter may have data (rule 9). The others then join it.
+
+For example, ``a``, ``b`` and ``c`` are new, and ``c`` starts last. The first two wait,
+although they are a majority. Once ``c`` responds, each stores the same list, sees it in
+the reports of the others, and bootstraps. Later, ``a`` loses its disk while ``b`` and
+``c`` are unreachable. It waits again. When they respond, they report data, so ``a``
+joins their cluster as a new member.
+
+``docs/design/membership.rst`` lists the safety rules, and shows why two clusters never
+form.
+"""
 
 from __future__ import annotations
 
