@@ -294,7 +294,7 @@ def test_restore_creates_a_usable_data_directory(shell):
     )
     settings_ = StorageSettings(data_dir=str(target))
     contents = finished(read_contents(RealDisk(), settings_, pause=lambda _: None))
-    assert contents.backup_of is not None
+    assert contents.copy_marker is not None
     assert contents.snapshot.meta.index == 1
     contents.close()
     assert shell.run(shell.file, "--data-dir", target) == 1
@@ -477,7 +477,7 @@ def test_members_that_restore_with_different_tokens_are_in_different_clusters(sh
 def test_earlier_releases_take_one_of_several_restored_members_for_a_backup(shell):
     """They refuse to start on a backup, unless it is one of the member itself."""
     contents = restore_member(shell, "a")
-    assert contents.backup_of not in {None, contents.identity}
+    assert contents.copy_marker not in {None, contents.identity}
 
 
 @pytest.mark.parametrize(

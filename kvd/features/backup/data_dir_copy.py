@@ -231,7 +231,7 @@ class _BackupTarget:
             HardState(contents.last_term, vote=NO_MEMBER, commit=contents.last_index),
         )
         write_origin(self._disk, self._data, origin)
-        self._data.write_identity(identity, backup_of=contents.identity)
+        self._data.write_identity(identity, copy_marker=contents.identity)
         self._checksum = checksum.finish()
 
     def write_snapshot(
@@ -254,7 +254,7 @@ class _BackupTarget:
         end = HardState(meta.term, vote=NO_MEMBER, commit=commit)
         self._write_wal(identity, meta, entries, end)
         marker = restore_marker(identity, has_peers=has_peers)
-        self._data.write_identity(identity, backup_of=marker)
+        self._data.write_identity(identity, copy_marker=marker)
 
     def _write_wal(
         self,

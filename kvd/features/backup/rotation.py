@@ -125,7 +125,7 @@ def _read_lineage(path: str) -> _Lineage:
     data = _data_dir(path)
     identity = data.peek_identity()
     origin = read_origin(RealDisk(), data)
-    return _Lineage((data.backup_of or identity).cluster_id, origin.directory_id)
+    return _Lineage((data.copy_marker or identity).cluster_id, origin.directory_id)
 
 
 def _has_lineage(path: str, wanted: _Lineage) -> bool:

@@ -43,13 +43,14 @@ class DataDirContents:
 
     Call :meth:`close` to release the files.
 
+    :ivar copy_marker: see :class:`~kvd.replica.storage.data_dir.DataDir`.
     :ivar snapshot: the snapshot file, whose content :meth:`snapshot_chunks` reads.
     :ivar entries: all entries after the snapshot, committed or not. The commit index on
         disk lags by one WAL write, so it may not cover the last acknowledged entries.
     """
 
     identity: Identity
-    backup_of: Identity | None
+    copy_marker: Identity | None
     snapshot: SnapshotFile | None
     entries: tuple[Entry, ...]
     notes: tuple[str, ...]
@@ -183,7 +184,7 @@ def _assemble_contents(
     replay, _ = yield from replay_and_check(disk, data, identity, newest, files, notes)
     return DataDirContents(
         identity=identity,
-        backup_of=data.backup_of,
+        copy_marker=data.copy_marker,
         snapshot=None if newest is NO_SNAPSHOT else newest,
         entries=tuple(replay.entries),
         notes=tuple(notes),

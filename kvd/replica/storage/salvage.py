@@ -88,7 +88,7 @@ def _read_intact_data(
         )
     file = None if snapshot is NO_SNAPSHOT else snapshot
     distinct = tuple(dict.fromkeys(notes))
-    return DataDirContents(identity, data.backup_of, file, entries, distinct, view)
+    return DataDirContents(identity, data.copy_marker, file, entries, distinct, view)
 
 
 class _ZeroFillingReader:

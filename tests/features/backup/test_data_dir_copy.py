@@ -81,7 +81,7 @@ def test_backup_holds_the_snapshot_and_all_later_entries():
     other = restored(machine)
     found = other.recovered
     assert found.identity == NEW
-    assert found.backup_of == IDENTITY
+    assert found.copy_marker == IDENTITY
     assert not found.is_restored
     assert found.snapshot == meta_at(4, 2)
     assert other.content == b"what was there at 4"
@@ -121,7 +121,7 @@ def test_member_its_backup_and_a_backup_of_that_backup_have_the_same_checksum():
     machine.settings = StorageSettings(data_dir=TARGET)
     third, _ = back_up_machine(machine, target="/backups/three")
     assert first.checksum == again.checksum == third.checksum
-    assert restored(machine, "/backups/three").recovered.backup_of == NEW
+    assert restored(machine, "/backups/three").recovered.copy_marker == NEW
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 5")
     assert back_up_machine(machine)[0].checksum != first.checksum
