@@ -447,6 +447,26 @@ def test_restore_accepts_etcdutl_flags_for_a_single_member(shell):
     assert any(wal.iterdir())
 
 
+@pytest.mark.parametrize("inner", ["wal", "logs/raft", "member/wal"])
+def test_restore_accepts_a_wal_dir_inside_the_data_dir(shell, inner):
+    data = shell.directory / "k"
+    assert shell.run(shell.file, f"--data-dir={data}", f"--wal-dir={data / inner}") == 0
+    settings_ = StorageSettings(data_dir=str(data), wal_dir=str(data / inner))
+    finished(read_contents(RealDisk(), settings_, pause=lambda _: None)).close()
+    assert not [*shell.directory.rglob("*.unfinished")]
+
+
+@pytest.mark.parametrize("wal", ["w", "w/k", "w/k/member", "w/k/member/snap"])
+def test_restore_rejects_a_wal_dir_that_would_hold_other_files(shell, wal):
+    data, wal = shell.directory / "w/k", shell.directory / wal
+    assert shell.run(shell.file, f"--data-dir={data}", f"--wal-dir={wal}") == 1
+    assert shell.err == (
+        f"kvd: {wal}: the WAL needs a directory of its own, but this one would also "
+        "hold other files of the data directory; choose another WAL directory\n"
+    )
+    assert [*shell.directory.iterdir()] == [shell.file]
+
+
 MEMBERS = "--initial-cluster=a=http://a:1,b=http://b:1"
 
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from pathlib import PurePosixPath
 from typing import Final, TypeAlias
 
 import attrs
@@ -98,7 +99,7 @@ def back_up(
         writable.
     """
     target = _BackupTarget(disk, backup, random_bytes)
-    target.check_empty()
+    target.check_usable()
     contents = yield from (read or partial(read_contents, pause=pause))(disk, member)
     try:
         if not contents.last_index:
@@ -150,7 +151,7 @@ def create_data_dir_from_snapshot(
         behind.
     """
     target = _BackupTarget(disk, settings, random_bytes)
-    target.check_empty()
+    target.check_usable()
     with target.staging_directories():
         target.write_snapshot(meta, chunks, entries, identity, has_peers=has_peers)
 
@@ -166,25 +167,38 @@ class _BackupTarget:
     ) -> None:
         self._disk = disk
         self._random_bytes = random_bytes
-        self._directories = [settings.data_dir]
-        if settings.wal_dir:
+        data_dir, wal_dir = settings.data_dir, settings.wal_dir
+        self._final_settings = settings
+        # The directories to rename, in that order.
+        self._directories = [data_dir]
+        if wal_dir.startswith(f"{data_dir}/"):
+            # An inner WAL directory gets its final path along with the data directory.
+            wal_dir = data_dir + UNFINISHED + wal_dir.removeprefix(data_dir)
+        elif wal_dir:
             # The WAL directory is renamed first, because renaming the data directory,
             # which holds the identity file, marks the backup as complete.
-            self._directories.insert(0, settings.wal_dir)
+            self._directories.insert(0, wal_dir)
+            wal_dir += UNFINISHED
         self._settings = attrs.evolve(
-            settings,
-            data_dir=settings.data_dir + UNFINISHED,
-            wal_dir=settings.wal_dir and settings.wal_dir + UNFINISHED,
+            settings, data_dir=data_dir + UNFINISHED, wal_dir=wal_dir
         )
         self._data = DataDir(disk, self._settings)
         self._checksum = ""
 
-    def check_empty(self) -> None:
+    def check_usable(self) -> None:
         """
         Check that the target directories are empty or do not exist.
 
-        :raises StorageError: a target directory contains files.
+        :raises StorageError: a target directory contains files, or the WAL directory
+            would contain others than the WAL's, on which no member can start.
         """
+        final = DataDir(self._disk, self._final_settings)
+        if PurePosixPath(final.snap_dir).is_relative_to(final.wal_dir):
+            raise StorageError(
+                "the WAL needs a directory of its own, but this one would also hold "
+                "other files of the data directory; choose another WAL directory",
+                path=final.wal_dir,
+            )
         for directory in self._directories:
             try:
                 names = self._disk.list(directory)
@@ -346,9 +360,14 @@ class _BackupTarget:
         if data.is_locked:
             with suppress(OSError):
                 self._remove_leftovers()
-                for directory in self._directories:
-                    self._disk.remove(f"{directory}{UNFINISHED}/lock")
-        directories = (data.snap_dir, data.wal_dir, data.member_dir)
+                for directory in (data.wal_dir, data.data_dir):
+                    self._disk.remove(f"{directory}/lock")
+        above_wal = [
+            str(parent)
+            for parent in PurePosixPath(data.wal_dir).parents
+            if parent.is_relative_to(data.data_dir)
+        ]
+        directories = (data.snap_dir, data.wal_dir, *above_wal, data.member_dir)
         for directory in (*directories, data.data_dir):
             with suppress(OSError):
                 self._disk.remove_directory(directory)

@@ -476,7 +476,7 @@ def backup_crash_points(wal):
     return start, total
 
 
-@pytest.mark.parametrize("wal", ["", "/backup-log"])
+@pytest.mark.parametrize("wal", ["", "/backup-log", f"{TARGET}/logs/wal"])
 def test_power_failure_leaves_a_complete_backup_or_one_marked_as_unfinished(wal):
     start, total = backup_crash_points(wal)
     for cut_at in range(total + 1):
@@ -505,7 +505,7 @@ def test_power_failure_leaves_a_complete_backup_or_one_marked_as_unfinished(wal)
 @pytest.mark.parametrize(
     "call", ["create", "append", "sync", "sync_directory", "rename"]
 )
-@pytest.mark.parametrize("wal", ["", "/backup-log"])
+@pytest.mark.parametrize("wal", ["", "/backup-log", f"{TARGET}/logs/wal"])
 def test_backup_leaves_no_partial_files_after_a_disk_error(call, wal):
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")
