@@ -61,7 +61,6 @@ _EPILOG: Final = """
     With --skip-lost-entries, later writes are applied without the lost ones. That
     saves more data, but can produce a state that the cluster never had.
 """
-_DIRECTORY_FLAGS: Final = ("data-dir", "wal-dir", "backup-dir", "backup-wal-dir")
 
 
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
@@ -126,7 +125,12 @@ def parse_directory_flags(context: Context, *, keep: int = 0) -> dict[str, str]:
 
     :raises CommandError: with one line per invalid flag.
     """
-    given = {name: context.string_flag(name) for name in _DIRECTORY_FLAGS}
+    given = {
+        "data-dir": context.string_flag("data-dir"),
+        "wal-dir": context.string_flag("wal-dir"),
+        "backup-dir": context.string_flag("backup-dir"),
+        "backup-wal-dir": context.string_flag("backup-wal-dir"),
+    }
     if file := context.string_flag("config"):
         flags = [(name, given[name]) for name in ("data-dir", "wal-dir") if given[name]]
         try:

@@ -129,8 +129,11 @@ def are_endpoints_given(context: Context) -> bool:
 
 
 def _endpoints_setting(context: Context) -> str:
-    names = ("endpoints", "endpoint", "peers")
-    return next(filter(None, map(context.string_flag, names)), "")
+    return (
+        context.string_flag("endpoints")
+        or context.string_flag("endpoint")
+        or context.string_flag("peers")
+    )
 
 
 def _srv_domain(context: Context) -> tuple[str, bool]:

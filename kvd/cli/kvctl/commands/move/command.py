@@ -115,23 +115,40 @@ def _connect_clusters(
         urls = [item.url for item in configured_endpoints(context)]
         clients = connect("cluster", urls, settings.files, settings.auth)
         return clients, clients
-    all_clients = []
-    for flag, name in (("from", "source"), ("to", "target")):
-        if not context.string_flag(flag):
+
+    def connect_to(
+        name: str, flag: str, *, urls: str, user: str, files: TlsFiles
+    ) -> ClusterClients:
+        if not urls:
             raise CommandError(
                 f"move: --{flag} is required: give the {name}'s client URLs"
             )
-        files = TlsFiles(
-            *(
-                context.string_flag(f"{flag}-{item}")
-                for item in ("cacert", "cert", "key")
-            )
-        )
-        user, prompt = context.string_flag(f"{flag}-user"), f"Password for the {name}: "
-        auth = read_credentials(context.streams, user, prompt)
-        urls = context.string_flag(flag).split(",")
-        all_clients.append(connect(name, urls, files, auth))
-    return all_clients[0], all_clients[1]
+        auth = read_credentials(context.streams, user, f"Password for the {name}: ")
+        return connect(name, urls.split(","), files, auth)
+
+    source = connect_to(
+        "source",
+        "from",
+        urls=context.string_flag("from"),
+        user=context.string_flag("from-user"),
+        files=TlsFiles(
+            ca=context.string_flag("from-cacert"),
+            certificate=context.string_flag("from-cert"),
+            key=context.string_flag("from-key"),
+        ),
+    )
+    target = connect_to(
+        "target",
+        "to",
+        urls=context.string_flag("to"),
+        user=context.string_flag("to-user"),
+        files=TlsFiles(
+            ca=context.string_flag("to-cacert"),
+            certificate=context.string_flag("to-cert"),
+            key=context.string_flag("to-key"),
+        ),
+    )
+    return source, target
 
 
 async def _run_migration(

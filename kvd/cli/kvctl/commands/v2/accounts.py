@@ -220,7 +220,12 @@ def change_permissions(context: Context) -> None:
     # The subcommand name (grant or revoke) is also the JSON field name.
     verb = context.path[-1]
     path = validate_permission_path(context.string_flag("path"))
-    kinds = [kind for kind in ("read", "write", "readwrite") if context.is_set(kind)]
+    flags = {
+        "read": context.is_set("read"),
+        "write": context.is_set("write"),
+        "readwrite": context.is_set("readwrite"),
+    }
+    kinds = [kind for kind, is_set in flags.items() if is_set]
     if len(kinds) != 1:
         raise CommandError("give exactly one of --read, --write or --readwrite")
     role = _account_from_args(context)

@@ -94,7 +94,10 @@ def ls(context: Context) -> None:
 
 
 def set_key(context: Context) -> None:
-    _write_key(context, _compare_and_swap_params(context, "swap-with"))
+    condition = _compare_and_swap_params(
+        context.string_flag("swap-with-value"), context.int_flag("swap-with-index")
+    )
+    _write_key(context, condition)
 
 
 def mk(context: Context) -> None:
@@ -122,8 +125,12 @@ def setdir(context: Context, **query: str) -> None:
 
 
 def rm(context: Context) -> None:
-    query = {name: "true" for name in ("dir", "recursive") if context.is_set(name)}
-    _delete_key(context, query | _compare_and_swap_params(context, "with"))
+    flags = {"dir": context.is_set("dir"), "recursive": context.is_set("recursive")}
+    query = {name: "true" for name, is_set in flags.items() if is_set}
+    condition = _compare_and_swap_params(
+        context.string_flag("with-value"), context.int_flag("with-index")
+    )
+    _delete_key(context, query | condition)
 
 
 def _delete_key(context: Context, query: dict[str, str]) -> None:
@@ -137,19 +144,12 @@ def _ttl_field(context: Context) -> dict[str, str]:
     return {"ttl": str(seconds)} if seconds > 0 else {}
 
 
-def _compare_and_swap_params(context: Context, flags: str) -> dict[str, str]:
+def _compare_and_swap_params(value: str, index: int) -> dict[str, str]:
     """
     Build the ``prevValue`` and ``prevIndex`` parameters of a conditional write.
 
     As in etcdctl, a negative index wraps around to an unsigned 64-bit integer.
-
-    :param flags: the common prefix of the two flags, such as ``swap-with`` for
-        ``--swap-with-value`` and ``--swap-with-index``.
     """
-    value, index = (
-        context.string_flag(f"{flags}-value"),
-        context.int_flag(f"{flags}-index"),
-    )
     condition = {}
     if value:
         condition["prevValue"] = value
