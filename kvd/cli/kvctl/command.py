@@ -225,6 +225,9 @@ class Context:
     """
     The arguments, flags, streams and cluster connection of one command invocation.
 
+    Name a flag by a string literal. A test then checks each name and type against the
+    declarations of the commands that can read it, without running any of them.
+
     :param environ: the process environment.
     :param connect: connects to the cluster. Its second argument is ``sync``.
     :ivar closing: cleanup callbacks that run when the command exits, even on error.
