@@ -7,18 +7,22 @@ and third process find the old volumes, which are a quorum of the old cluster. E
 the two clusters is healthy by itself, but a load balancer in front of all three members
 would serve two stores.
 
-A starting member therefore surveys its configured peers once it has a leader. It fails
-the check if one of them is *in service* for another cluster, so the cluster that was
-there first keeps its clients. Nothing but readiness changes, because only the operator
-knows which data to keep.
+A starting member therefore surveys its configured peers once it has a leader. A member
+that has a leader and has passed this check is *in service*. The invariant is that no
+member stays in service once it has seen a peer in service for another cluster. In the
+example, the second and third process see the first, and stay unready. Nothing but
+readiness changes, because only the operator knows which data to keep.
 
-* A peer that does not respond cannot delay the decision, or the loss of one member
-  would keep the others unready. The surveys continue until every configured peer has
-  responded as a member of this cluster, so the check can still fail later.
-* A peer that has failed the check itself does not count. The members of the first
-  cluster can therefore restart beside it.
-* The check passes again only when the rival has joined this cluster. Its silence is not
-  enough, or each of its restarts would send the clients to the other store.
+* A peer that does not respond delays the decision by only one timeout, or the loss of
+  one member would keep the others unready. The surveys continue until every configured
+  peer has responded as a member of this cluster, so the check can still fail later.
+* In its first survey, a member also yields to a leader that has not decided yet. Two
+  clusters that start at the same moment can therefore both stay unready.
+* A peer that has already failed the check makes nobody yield. The members of the
+  cluster that is serving can therefore restart beside it.
+* The check passes again only when the rival has joined this cluster, or is no longer a
+  configured peer. Its silence is not enough, or each of its restarts would send the
+  clients to the other store.
 * Only configured peers with the shared key count, so a stranger has no influence.
 """
 
