@@ -453,6 +453,25 @@ class TestChanges:
         expect(opened.page).to_have_url(re.compile("#/keys/$"))
         assert member.fetch("/v2/keys/yard")[0] == 404
 
+    def test_directory_that_looked_empty_keeps_a_new_key(self, member, open_key):
+        write(member, "PUT", "/v2/keys/vacant?dir=true")
+        opened, shown = open_key("/vacant")
+        opened.may_write = True
+        opened.expected.append("403")
+
+        def add_first(route):
+            put(member, "/vacant/new", "1")
+            route.continue_()
+
+        deletion = re.compile("/v2/keys/vacant.*dir=true")
+        opened.page.route(deletion, add_first)
+        allow_changes(opened.page)
+        click(shown, "Delete")
+        shown.get_by_label("to confirm").fill("vacant")
+        with opened.page.expect_response(deletion):
+            click(shown, "Delete")
+        assert member.fetch("/v2/keys/vacant/new")[0] == 200
+
     def test_directory_that_keeps_changing_can_be_deleted_anyway(self, visit, member):
         put_v3(member, {"busy/key": "1", "busy0": "outside"})
         opened = visit(member.url, "#/v3/busy/")

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from kvd.client.core.abandoned_keys import KEYS_MAX, AbandonedKeys
-from kvd.client.recipes import DoubleBarrier, Election, Lock, Queue, Semaphore
+from kvd.client.recipes import DoubleBarrier, Election, Lock, Queue, ReadLock, Semaphore
 from tests.client.recipes.wire import cancel, is_waiting
 
 STARTS = {
@@ -72,6 +72,19 @@ def test_try_acquire_sees_a_rival_behind_the_old_key(member, run, client, other,
     wire.outage = None
     assert run(Lock(client, "/p").try_acquire()) is None
     assert run(rival).is_held
+
+
+def test_reader_sees_the_writer_ahead_of_the_old_key(member, run, client, other, wire):
+    held = run(Lock(other, "/p").acquire())
+    waiting = Lock(client, "/p").acquire()
+    member.settle()
+    wire.plan("pause")
+    cancel(waiting)
+    member.settle()
+    reading = ReadLock(client, "/p").acquire()
+    assert is_waiting(member, reading, 10)
+    run(held.release())
+    assert run(reading).is_held
 
 
 def test_old_key_does_not_complete_a_double_barrier(member, client, wire):

@@ -268,6 +268,19 @@ def test_renewal_notices_a_loss_after_a_canceled_done(member, run, client, wire,
     assert not claim.is_held
 
 
+def test_block_reports_a_loss_after_a_canceled_done(run, client, wire, other, sleep):
+    async def work():
+        await Queue(client, "/q").put("a")
+        async with await Queue(client, "/q").take() as claim:
+            wire.plan("pause")
+            cancel(claim.done())
+            await other.delete(claim.key)
+            await sleep(11)
+
+    with pytest.raises(LockLost):
+        run(work())
+
+
 def test_function_that_swallows_a_loss_and_its_cancellation_does_not_succeed(
     member, run, lock, store
 ):

@@ -194,9 +194,10 @@ def test_corrupt_last_wal_record_fails_startup_after_a_clean_shutdown():
     check_startup_fails(machine, path, starts[-2])
 
 
+@pytest.mark.parametrize("is_rotated", [False, True])
 @pytest.mark.parametrize("ahead_bytes", [0, 1000])
 def test_recovery_after_a_failed_fsync_does_not_trust_data_in_the_page_cache(
-    ahead_bytes,
+    ahead_bytes, is_rotated
 ):
     """
     The page cache still shows the record, so writes that build on it could be lost.
@@ -206,6 +207,8 @@ def test_recovery_after_a_failed_fsync_does_not_trust_data_in_the_page_cache(
         disk = FaultyDisk(seeded(seed))
         machine = StorageFixture(disk, ahead_bytes=ahead_bytes).open()
         machine.save(state(), entries(1, 1))
+        if is_rotated:
+            machine.persistence.wal.cut()
         disk.failing_syncs = 1
         with pytest.raises(StorageError):
             machine.save(None, entries(2, 2))
