@@ -19,6 +19,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import NoReturn
 
+from kvd.base.process.logs import is_compiled
+
 IterationRunner = Callable[[Callable[[], object]], None]
 """Runs and times a function that represents one reactor iteration."""
 
@@ -42,9 +44,17 @@ def count_executed_lines(iteration: Callable[[], object]) -> int:
     """
     Count the lines of Python that a function executes, including repetitions.
 
-    C code and compiled modules are not counted. The garbage collector is paused,
-    because its callbacks and the finalizers of earlier tests' objects would be.
+    C code is not counted. The garbage collector is paused, because its callbacks and
+    the finalizers of earlier tests' objects would be.
+
+    :raises RuntimeError: kvd is compiled. Its lines would be missing from the count, so
+        any limit would hold.
     """
+    if is_compiled():
+        raise RuntimeError(
+            "compiled code has no lines to count; mark the test with "
+            'pytest.mark.source_only("counts lines of Python")'
+        )
     count = 0
 
     def trace(_frame: object, event: str, _: object) -> Callable[..., object]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gc
 
+import pytest
+
 from tests.support.reactor_timing import count_executed_lines
 
 
@@ -17,6 +19,7 @@ class Garbage:
         self.cycle = None
 
 
+@pytest.mark.source_only("counts lines of Python")
 def test_line_count_excludes_code_that_the_garbage_collector_runs():
     def allocate_enough_for_a_collection() -> object:
         return list(map(list, [()] * 2 * gc.get_threshold()[0]))
@@ -24,3 +27,9 @@ def test_line_count_excludes_code_that_the_garbage_collector_runs():
     Garbage()
     assert count_executed_lines(allocate_enough_for_a_collection) == 1
     assert gc.isenabled()
+
+
+def test_line_count_fails_on_the_native_build(monkeypatch):
+    monkeypatch.setattr("tests.support.reactor_timing.is_compiled", lambda: True)
+    with pytest.raises(RuntimeError, match="source_only"):
+        count_executed_lines(lambda: None)

@@ -33,6 +33,8 @@ from tests.support.client_port import Port
 from tests.support.reactor_timing import ITERATION_MAX_LINES, count_executed_lines
 from tests.support.service_context import service_context
 
+pytestmark = pytest.mark.source_only("counts lines of Python")
+
 SIZE = 256 << 10
 """Approximate size of each request in bytes, enough to reach every count limit."""
 
@@ -210,7 +212,6 @@ def test_no_request_blocks_the_reactor_for_long_however_it_is_structured(path):
             assert lines < ITERATION_MAX_LINES, f"JSON: {str(shape)[:200]}"
 
 
-@pytest.mark.source_only("counts lines of Python")
 @pytest.mark.parametrize("operation", [b"", b"\x22\x02\x12\x00"])
 def test_audit_examines_a_bounded_part_of_a_rejected_transaction(tmp_path, operation):
     def reject(_caller, _request):

@@ -61,6 +61,7 @@ def test_watchers_of_existing_descendants_see_a_directory_removal(subject):
     assert missing == [[]] * 5
 
 
+@pytest.mark.source_only("counts lines of Python")
 @pytest.mark.parametrize("shared", [True, False])
 def test_directory_removal_is_cheap_with_many_deep_watchers(subject, shared):
     """

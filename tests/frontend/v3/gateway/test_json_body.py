@@ -206,6 +206,7 @@ def test_invalid_large_body_is_rejected(data, problem):
     assert problem in str(caught.value)
 
 
+@pytest.mark.source_only("counts lines of Python")
 def test_long_run_of_backslashes_is_rejected_with_little_cpu_time():
     # Regression: scanning them one at a time took a third of a second for 2 MB.
     def read_it():
