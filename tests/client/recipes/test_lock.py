@@ -14,8 +14,6 @@ from kvd.client.recipes import Lock
 from kvd.client.v3 import PermissionDenied, Put, owned
 from tests.client.recipes.wire import FAULTS, LOSSES, Wire, cancel, is_waiting, suspend
 
-pytestmark = pytest.mark.slow
-
 TTL = 30
 EXPIRED = "the key expired or was deleted"
 DROPPED = "is still held, but nothing refers to it"

@@ -17,8 +17,6 @@ from kvd.client.recipes import ClaimLost, Full, Item, Queue
 from kvd.client.v3 import PermissionDenied, prefix
 from tests.client.recipes.wire import FAULTS, LOSSES, cancel, is_waiting, suspend
 
-pytestmark = pytest.mark.slow
-
 TTL = 30
 
 
