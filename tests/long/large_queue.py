@@ -1,14 +1,17 @@
 """
 Fills and drains large queues on a member with default options (``make large-queue``).
 
-``ITEMS`` (100,000) is the length of the longest queue. That length takes at least 30
-CPU-minutes, so this is not part of ``make test-all``.
+``ITEMS`` (100,000) is the length of the longest queue that is drained. That length
+takes at least 30 CPU-minutes, so this is not part of ``make test-all``. The comparison
+of a long and a short queue takes only a sample, so its size does not depend on
+``ITEMS``.
 """
 
 from __future__ import annotations
 
 import os
 import time
+from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 from typing import NamedTuple
@@ -16,7 +19,7 @@ from typing import NamedTuple
 import pytest
 
 from kvd.client.sync import Client
-from kvd.client.v3 import prefix
+from kvd.client.v3 import Put, prefix
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.support.servers import Implementation, cluster, kill_all, start_all
 
@@ -25,6 +28,11 @@ ITEMS = int(os.environ.get("ITEMS", "100000")) // BATCHES * BATCHES
 # The allowed ratio of the costs in a long and a short queue. If the cost were
 # proportional to the length, the ratio would be above 5.
 COST_RATIO_MAX = 2
+# At this length, even a cheap pass over all items costs several times a whole request.
+BACKLOG_ITEMS = 100_000
+SAMPLE_ROUNDS = 5
+SAMPLE_ITEMS = 100
+TXN_OPERATIONS_MAX = 128
 
 
 class Batch(NamedTuple):
@@ -36,13 +44,26 @@ class Batch(NamedTuple):
 
 
 @pytest.fixture
-def member(tmp_path):
-    members = cluster(Implementation.KVD, tmp_path, 1)
-    try:
-        start_all(members)
-        yield members[0]
-    finally:
-        kill_all(members)
+def start_member(tmp_path_factory):
+    """Return a function that starts a cluster of one member, and returns the member."""
+    members = []
+
+    def start():
+        members.extend(cluster(Implementation.KVD, tmp_path_factory.mktemp("queue"), 1))
+        start_all(members[-1:])
+        return members[-1]
+
+    yield start
+    kill_all(members)
+
+
+def run_batch(member, operation, numbers, map_function=map):
+    """Call ``operation`` with each number, and measure the CPU time."""
+    client_before, member_before = time.process_time(), member.cpu_seconds()
+    results = list(map_function(operation, numbers))
+    client_ms = 1000 * (time.process_time() - client_before) / len(numbers)
+    member_ms = 1000 * (member.cpu_seconds() - member_before) / len(numbers)
+    return Batch(sorted(results), client_ms, member_ms)
 
 
 def run_in_batches(member, operation, count, threads):
@@ -50,15 +71,12 @@ def run_in_batches(member, operation, count, threads):
     size, batches = count // BATCHES, []
     with ThreadPoolExecutor(threads) as pool:
         for start in range(0, count, size):
-            client_before, member_before = time.process_time(), member.cpu_seconds()
-            results = sorted(pool.map(operation, range(start, start + size)))
-            client_ms = 1000 * (time.process_time() - client_before) / size
-            member_ms = 1000 * (member.cpu_seconds() - member_before) / size
+            batch = run_batch(member, operation, range(start, start + size), pool.map)
             print(
                 f"{operation.__name__} {start + size}: CPU per item: "
-                f"client {client_ms:.2f} ms, member {member_ms:.2f} ms"
+                f"client {batch.client_ms:.2f} ms, member {batch.member_ms:.2f} ms"
             )
-            batches.append(Batch(results, client_ms, member_ms))
+            batches.append(batch)
     return batches
 
 
@@ -75,7 +93,9 @@ def assert_cost_is_level(batches):
     ("count", "item_bytes", "workers"),
     [(500, 1_000_000, 4), (3000, 20, 4), (ITEMS, 20, 1)],
 )
-def test_large_queue_delivers_every_item_once(member, count, item_bytes, workers):
+def test_large_queue_delivers_every_item_once(start_member, count, item_bytes, workers):
+    member = start_member()
+
     def text(number):
         return f"{number:010}" * (item_bytes // 10)
 
@@ -101,3 +121,52 @@ def test_large_queue_delivers_every_item_once(member, count, item_bytes, workers
     if count == ITEMS:  # The other queues' batches are too short to measure.
         assert_cost_is_level(added)
         assert_cost_is_level(taken)
+
+
+def write_backlog(client):
+    """Write the keys of a long queue directly, which is far faster than ``put()``."""
+    keys = [f"/jobs/items/{0:020}-{number:016x}" for number in range(BACKLOG_ITEMS)]
+    for start in range(0, len(keys), TXN_OPERATIONS_MAX):
+        batch = keys[start : start + TXN_OPERATIONS_MAX]
+        client.txn(then=[Put(key, "backlog") for key in batch])
+
+
+def sample_costs(member, queue):
+    """Add and finish some items. Return the CPU time in ms by operation and process."""
+
+    def put(number):
+        return number, queue.put("new")
+
+    def take(number):
+        with queue.take(timeout=WAIT_TIMEOUT_SECONDS) as claim:
+            claim.done()
+        return number, claim.item.name
+
+    costs = {}
+    for operation in (put, take):
+        batch = run_batch(member, operation, range(SAMPLE_ITEMS))
+        costs[f"{operation.__name__} in the client"] = batch.client_ms
+        costs[f"{operation.__name__} in the member"] = batch.member_ms
+    return costs
+
+
+def test_item_costs_no_more_in_a_long_queue_than_in_a_short_one(start_member):
+    """
+    Each queue has a member of its own, so that a pass over the whole store shows too.
+
+    The samples alternate, so that other load on the machine affects both queues alike.
+    """
+    short_member, long_member = start_member(), start_member()
+    ratios = defaultdict(list)
+    with Client([short_member.url]) as client, Client([long_member.url]) as long_client:
+        write_backlog(long_client)
+        short_queue = client.queue("/jobs", size_max=2 * BACKLOG_ITEMS)
+        long_queue = long_client.queue("/jobs", size_max=2 * BACKLOG_ITEMS)
+        for _ in range(SAMPLE_ROUNDS):
+            short_costs = sample_costs(short_member, short_queue)
+            for name, cost in sample_costs(long_member, long_queue).items():
+                ratios[name].append(cost / short_costs[name])
+        assert (short_queue.size(), long_queue.size()) == (0, BACKLOG_ITEMS)
+    medians = {name: round(median(values), 2) for name, values in ratios.items()}
+    print("CPU time in the long queue, relative to the short one:", medians)
+    assert max(medians.values()) <= COST_RATIO_MAX, medians
