@@ -30,7 +30,8 @@ class LeaseChecker:
     """
     Compares what clients were told about their leases with when those ended.
 
-    A TTL counts from when the client sent its request. Clients must not reuse an ID.
+    The TTL of a grant counts from the request. That of a renewal counts from the
+    response, less a grace period. Clients must not reuse an ID.
 
     :param now: returns the seconds on a clock that is never slower than a member's.
     :param report: receives each violation.
@@ -45,7 +46,7 @@ class LeaseChecker:
         self._released: set[int] = set()
         self._ends: dict[int, LeaseEnd] = {}
 
-    def record_alive(self, lease_id: int, *, sent_at: float, ttl: int = 0) -> None:
+    def record_alive(self, lease_id: int, *, sent_at: float, ttl: float = 0) -> None:
         """Record a response that says that a lease exists, for ``ttl`` more seconds."""
         until = max(sent_at + ttl, self._promised_until.get(lease_id, 0.0))
         self._promised_until[lease_id] = until
@@ -53,6 +54,18 @@ class LeaseChecker:
         if end is not None and end.at < sent_at:
             self._report(Violated(f"lease {lease_id} was reported alive after its end"))
         self._check_promise(lease_id)
+
+    def record_renewal(
+        self, lease_id: int, *, sent_at: float, ttl: int, late_seconds: float
+    ) -> None:
+        """
+        Record a keep-alive's response, which promises ``ttl`` more seconds.
+
+        :param late_seconds: how long the response took beyond the grace period. It is
+            measured on the responding member's clock, because a member with a slow
+            clock cannot know the true delay.
+        """
+        self.record_alive(lease_id, sent_at=sent_at, ttl=ttl + max(0.0, late_seconds))
 
     def record_gone(self, lease_id: int) -> None:
         """Record a response that says that a granted lease no longer exists."""
