@@ -372,6 +372,7 @@ def test_holder_is_notified_at_the_next_renewal_when_its_key_is_gone(
     assert run(held.when_lost(), TTL / 3 + 1) == EXPIRED
 
 
+@pytest.mark.slow
 def test_canceled_waits_for_lock_loss_are_garbage_collected(run, lock):
     held = run(lock.acquire())
     waiting = held.when_lost()
@@ -382,6 +383,7 @@ def test_canceled_waits_for_lock_loss_are_garbage_collected(run, lock):
     assert reference() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", ["lock", "lease", "claim", "leadership"])
 def test_dropping_something_that_is_held_warns_and_keeps_it(
     member, run, client, lock, store, log_lines, what
@@ -403,6 +405,7 @@ def test_dropping_something_that_is_held_warns_and_keeps_it(
     assert len(store.leases()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["released", "lost", "closed", "watched"])
 def test_dropping_a_lock_that_is_taken_care_of_does_not_warn(
     member, run, client, lock, store, log_lines, how
