@@ -3,14 +3,16 @@
 from operator import sub
 
 import pytest
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import deferLater
 
 from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.frontend.v3.lease.clock import (
+    CHECKPOINT_SECONDS,
     NOT_FOUND,
     RETRY_LATER,
     REVOKES_MAX,
+    TICKS_PER_CHECKPOINT,
     UNKNOWN,
     LeaseClock,
 )
@@ -177,6 +179,34 @@ def test_lease_can_be_renewed_before_a_new_leader_computes_its_deadline():
     assert lease_ids_by_deadline(member) == [7]
 
 
+def test_new_leader_lists_leases_whose_deadlines_it_has_not_computed():
+    member = start_member(leads=False)
+    member.grant(7, 5)
+    member.lead()
+    assert lease_ids_by_deadline(member) == [7]
+
+
+def test_confirmation_from_an_earlier_term_renews_no_lease():
+    member = start_member()
+    member.grant(7, 5)
+    confirmation, results = Deferred(), []
+    member.confirm_leadership = lambda: confirmation
+    Deferred.fromCoroutine(member.times.renew([7])).addErrback(results.append)
+    member.lead(is_leader=False)
+    member.lead()
+    confirmation.callback(member.commit_index)
+    assert [failure.type for failure in results] == [PeerError]
+
+
+def test_leader_waits_for_one_expiry_check_before_it_starts_another():
+    member = start_member()
+    member.grant(7, 2)
+    requested = []
+    member.confirm_leadership = lambda: requested.append(Deferred()) or requested[-1]
+    member.run(5)
+    assert len(requested) == 1
+
+
 def test_paused_leader_confirms_leadership_before_renewing_or_revoking():
     member = start_member()
     member.grant(7, 5)
@@ -261,6 +291,26 @@ def test_renewal_must_be_retried_while_a_revocation_of_the_lease_is_unapplied():
     member.lagging = True
     member.revoke(7)  # a faster member may have acknowledged this already
     assert renew_while_lagging(member, 7) == [RETRY_LATER]
+
+
+def test_ttl_query_waits_for_an_unapplied_grant_or_revocation():
+    member = start_member()
+    member.grant(7, 60)
+    member.held = True
+    member.revoke(7)
+    assert remaining_ttl(member, 7) == UNKNOWN
+    member.grant(8, 60)
+    assert remaining_ttl(member, 8) in {59, 60}
+
+
+def test_unapplied_duplicate_grant_does_not_keep_a_lease_from_expiring():
+    member = start_member()
+    member.grant(7, 2)
+    member.lagging = True
+    member.grant(7, 60)
+    member.run(2.5)
+    member.apply_all()
+    assert 7 not in member.machine.lessor.leases
 
 
 def test_unapplied_revocation_by_an_unauthorized_user_does_not_expire_a_lease():
@@ -416,6 +466,62 @@ def test_deadline_from_the_former_leader_does_not_shorten_a_reported_ttl(seconds
     assert 7 in new.machine.lessor.leases
     new.run(2)
     assert 7 not in new.machine.lessor.leases
+
+
+def test_deadline_fetched_in_an_earlier_term_is_ignored():
+    _, new = change_leader()
+    send_request, arrival = new.call_peer, Deferred()
+    new.call_peer = lambda *request: send_request(*request).addCallback(
+        lambda body: arrival.addCallback(lambda _: body)
+    )
+    new.run(0.1)
+    new.call_peer = lambda *_: fail(PeerError("unreachable"))
+    new.lead(is_leader=False)  # The leader of this term may renew the lease.
+    new.lead()
+    new.run(0.1)
+    arrival.callback(None)
+    assert remaining_ttl(new, 7) == 60
+
+
+def test_reelected_leader_keeps_its_deadlines_if_nobody_led_in_between():
+    member = start_member()
+    member.grant(7, 60)
+    member.run(40.1)
+    member.lead()
+    member.run(0.2)
+    assert remaining_ttl(member, 7) in {20, 21}
+
+
+def test_lease_gets_its_full_ttl_if_the_former_leader_has_restarted():
+    _, new = change_leader()
+    new.peer = start_member(FakeMember(clock=new.clock), leads=False)
+    new.run(0.2)
+    assert remaining_ttl(new, 7) == 60
+
+
+def test_lease_that_the_former_leader_does_not_know_gets_its_full_ttl():
+    _, new = change_leader(lambda old: old.revoke(7))
+    new.run(0.2)
+    assert remaining_ttl(new, 7) == 60
+
+
+def test_lease_gets_its_full_ttl_if_the_former_leader_returns_too_many_deadlines():
+    _, new = change_leader()
+    new.call_peer = lambda *_: succeed(bytes(16))
+    new.run(0.2)
+    assert remaining_ttl(new, 7) == 60
+
+
+@pytest.mark.parametrize(("transfer", "ttls"), [(True, {15, 16}), (False, {20, 21})])
+def test_wait_for_deadlines_counts_against_a_lease_only_after_a_transfer(
+    transfer, ttls
+):
+    old, new = change_leader(transfer=transfer)
+    new.peer = None
+    new.run(5)
+    new.peer = old
+    new.run(0.2)
+    assert remaining_ttl(new, 7) in ttls
 
 
 def test_time_without_a_quorum_does_not_count_against_an_inherited_lease():
@@ -630,6 +736,19 @@ def test_many_lease_ttl_checkpoints_are_split_across_log_entries():
     ]
     assert entries == [1000, 1000, 500]
     assert all(lease.remaining for lease in member.machine.lessor.leases.values())
+
+
+def test_checkpoint_entries_are_several_ticks_apart(monkeypatch):
+    monkeypatch.setattr("kvd.frontend.v3.lease.clock.CHECKPOINTS_MAX", 1)
+    member = start_member(checkpoints=True)
+    for lease_id in (7, 8, 9):
+        member.grant(lease_id, 1000)
+    member.run(CHECKPOINT_SECONDS - 1)
+    counts = []
+    for _ in range(30):
+        member.run(0.1)
+        counts.append(len(member.requests("lease_checkpoint")))
+    assert counts.index(3) - counts.index(2) == TICKS_PER_CHECKPOINT
 
 
 def test_lease_expiries_are_spread_out_after_an_election():

@@ -1,7 +1,7 @@
 """The Lease service: its rules and limits."""
 
 import pytest
-from twisted.internet.defer import fail, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 
 from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.frontend.v3.calls import Caller, ChunkedMessage
@@ -11,6 +11,7 @@ from kvd.frontend.v3.lease.batcher import (
     LeaseRequestBatcher,
     decode_int64_list,
 )
+from kvd.frontend.v3.lease.clock import UNKNOWN
 from kvd.frontend.v3.lease.service import PENDING_MAX, WARNING_SECONDS, Leases
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import V3Identity
@@ -245,6 +246,21 @@ def test_delayed_keep_alive_response_subtracts_the_delay_from_the_reported_ttl(s
     assert list(service.machine.lessor.leases) == [8]
 
 
+@pytest.mark.parametrize(("election_ms", "ttl"), [(500, 55), (1000, 56), (5000, 56)])
+def test_keep_alive_subtracts_the_delay_of_the_leaders_response(election_ms, ttl):
+    """Only a delay of one election timeout, and at most one second, is ignored."""
+    service = LeaseHarness(election_timeout=election_ms)
+    service.grant(60, 7)
+    call_leader, arrival = service.member.call_leader, Deferred()
+    service.member.call_leader = lambda *request: call_leader(*request).addCallback(
+        lambda body: arrival.addCallback(lambda _: body)
+    )
+    _, outlet = keep_alive(service, 7)
+    service.member.run(4.7)
+    arrival.callback(None)
+    assert ttls(outlet) == [(7, ttl)]
+
+
 def test_half_closed_stream_ends_after_its_last_response(service):
     service.grant(60, 7)
     stream, outlet = service.open()
@@ -292,6 +308,18 @@ def test_stopped_keep_alive_stream_sends_no_more_responses(service):
     stream.stop()
     service.member.clock.advance(0)
     assert outlet.ends == []
+
+
+def test_stopped_keep_alive_stream_retries_no_renewal(service):
+    service.grant(2, 7)
+    service.member.lagging = True
+    service.member.revoke(7, user="intruder")
+    stream, _ = keep_alive(service, 7)
+    service.member.run(0.3)  # The leader has returned RETRY_LATER.
+    stream.stop()
+    service.member.apply_all()
+    service.member.run(1)
+    assert service.leases.clock.renewed == 0
 
 
 def test_pending_keep_alives_per_stream_are_limited(service):
@@ -342,6 +370,28 @@ def test_time_to_live_returns_many_attached_keys_in_order(service):
     service.machine.lessor.leases[8].keys.put(b"k", None)
     response = service.call("LeaseTimeToLive", LeaseTimeToLiveRequest(ID=8, keys=True))
     assert list(response.keys) == [b"k"]
+
+
+def test_time_to_live_omits_keys_that_were_not_requested(service):
+    """Only a request for the keys needs permission to read them."""
+    service.grant(60, 7)
+    service.machine.lessor.leases[7].keys.put(b"secret", None)
+    assert not service.call("LeaseTimeToLive", LeaseTimeToLiveRequest(ID=7)).keys
+
+
+def test_ttl_query_waits_for_a_grant_that_only_the_leader_has_applied(service):
+    service.member.held = True
+    service.member.grant(7, 60)
+    service.leases.seconds_left = lambda _lease_id: succeed(59)
+    response = service.call("LeaseTimeToLive", LeaseTimeToLiveRequest(ID=7))
+    assert (response.TTL, response.grantedTTL) == (59, 60)
+
+
+def test_lease_that_only_a_lagging_member_still_has_is_reported_as_unknown(service):
+    service.grant(60, 7)
+    service.leases.seconds_left = lambda _lease_id: succeed(UNKNOWN)
+    response = service.call("LeaseTimeToLive", LeaseTimeToLiveRequest(ID=7))
+    assert (response.TTL, response.grantedTTL) == (-1, 0)
 
 
 def test_unknown_lease_has_ttl_minus_one_and_no_error(service):

@@ -156,6 +156,14 @@ def test_user_never_gets_a_lease_that_another_user_can_revoke(as_user):
     assert grant("root")["ID"] != first["ID"]
 
 
+def test_recreated_user_does_not_get_the_lease_of_its_predecessor(member, as_user):
+    root = ("root", "secret")
+    first = as_user("eve", "grant", TTL=DAY, shared=True)
+    call(member, "auth/user/delete", root, name="eve")
+    call(member, "auth/user/add", root, name="eve", password="secret")
+    assert as_user("eve", "grant", TTL=DAY, shared=True)["ID"] != first["ID"]
+
+
 def test_key_with_a_ttl_can_be_rewritten_beside_a_key_of_another_user(member, as_user):
     root, eve = ("root", "secret"), ("eve", "secret")
     permission = {"permType": "READWRITE", "key": "ZXZl"}  # The key is "eve".
