@@ -88,3 +88,8 @@ def with_snapshot(index, *, last):
     machine.write_snapshot(meta_at(index, 4), history(entries(1, index, term=4)))
     machine.close()
     return machine, path, starts
+
+
+def corrupt_last_record(machine):
+    """Flip two bits at the end of the last segment's last record."""
+    machine.bytes_of(machine.segments()[-1])[-1] ^= 3

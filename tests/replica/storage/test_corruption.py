@@ -135,6 +135,23 @@ def test_corrupt_bytes_in_the_last_wal_record_are_not_mistaken_for_a_torn_write(
             other.recover()
 
 
+def test_zeros_in_the_sector_of_a_valid_record_header_are_not_a_torn_write():
+    start = SECTOR - RECORD_HEADER_BYTES - 40
+    machine, path, _ = with_last_record_at(start, (None, [entry(2, data=b"v" * 600)]))
+    machine.bytes_of(path)[SECTOR - 40 : SECTOR] = bytes(40)
+    with pytest.raises(CorruptionError, match="not a torn write"):
+        machine.reopen()
+
+
+def test_copy_of_a_record_header_in_a_value_does_not_make_a_lost_header_corruption():
+    machine, path, end = with_last_record_at(SECTOR, (state(2), []))
+    data = machine.bytes_of(path)
+    header = bytes(data[SECTOR : SECTOR + RECORD_HEADER_BYTES])
+    machine.save(None, [entry(2, data=b"v" * SECTOR + header)])
+    data[end : 2 * SECTOR] = bytes(2 * SECTOR - end)
+    assert len(machine.reopen().recovered.entries) == 1
+
+
 @pytest.mark.parametrize("before_boundary", [1, 3, 12, 22, 31, 32, 33, 60, SECTOR])
 @pytest.mark.parametrize("value", [b"v" * 1100, b"v" + bytes(1100) + b"\1"])
 def test_last_wal_record_is_truncated_if_any_of_its_sectors_were_not_written(
@@ -237,6 +254,81 @@ def test_corrupt_record_that_overwrote_earlier_entries_prevents_startup(segment_
     corrupt_value(machine, 3)
     with pytest.raises(CorruptionError):
         machine.reopen()
+
+
+@pytest.mark.parametrize(
+    "last", [entry(3), entry(2, term=2)], ids=["appended", "replacing"]
+)
+def test_corrupt_last_entry_before_an_empty_segment_prevents_startup(last):
+    """Only the next segment's header shows that the corrupt record held an entry."""
+    machine = StorageFixture().open()
+    machine.save(state(2), entries(1, 2))
+    machine.save(None, [last])
+    machine.persistence.wal.cut()
+    path = corrupt_value(machine, last.index)
+    with pytest.raises(CorruptionError) as caught:
+        machine.reopen()
+    assert caught.value.path == path
+
+
+def test_corrupt_end_marker_is_skipped_if_the_next_segment_continues_the_log():
+    machine = StorageFixture().open()
+    machine.save(state(), entries(1, 2))
+    machine.persistence.wal.cut()
+    machine.save(None, entries(3, 3))
+    machine.bytes_of(machine.segments()[0])[-1] ^= 3
+    assert machine.reopen().recovered.entries == entries(1, 3)
+
+
+def test_stale_record_at_its_own_offset_does_not_follow_a_rewritten_record():
+    old, new = StorageFixture().open(), StorageFixture().open()  # with the same salt
+    old.save(state(), [entry(1, data=b"old")])
+    old.save(None, entries(2, 2))
+    new.save(state(), [entry(1, data=b"new")])
+    (path,) = new.segments()
+    new.bytes_of(path).extend(old.bytes_of(path)[len(new.bytes_of(path)) :])
+    with pytest.raises(CorruptionError, match="does not follow the previous one"):
+        new.reopen()
+
+
+def test_corrupt_entry_at_the_snapshot_leaves_the_term_of_later_entries_intact():
+    machine = StorageFixture().open()
+    machine.save(state(2), entries(1, 2))
+    machine.save(None, entries(3, 3, term=2))
+    machine.write_snapshot(meta_at(2))
+    corrupt_value(machine, 2)
+    machine.reopen().persistence.wal.cut()  # The new header records the last term.
+    machine.write_snapshot(meta_at(3, term=2))
+    assert machine.reopen().recovered.snapshot.index == 3
+
+
+def test_error_names_the_first_of_several_corrupt_records():
+    machine, _, starts = with_snapshot(3, last=5)
+    for index in (4, 5):
+        corrupt_value(machine, index)
+    with pytest.raises(CorruptionError) as caught:
+        machine.recover()
+    assert caught.value.offset == starts[4]
+
+
+def test_commit_of_a_corrupt_entry_that_a_snapshot_covers_does_not_prevent_startup():
+    machine = StorageFixture().open()
+    machine.save(state(), entries(1, 2))
+    machine.save(state(commit=2))
+    machine.write_snapshot(meta_at(2))
+    machine.save(None, entries(3, 3))
+    corrupt_value(machine, 2)
+    assert machine.reopen().recovered.entries == entries(3, 3)
+
+
+def test_leaders_snapshot_of_committed_entries_makes_their_corruption_harmless():
+    machine = StorageFixture().open()
+    machine.save(state(), entries(1, 2))
+    machine.save(state(commit=2), entries(3, 3))
+    machine.write_snapshot(meta_at(2), received=True)
+    machine.persistence._snapshots.install_received_snapshot(meta_at(2))
+    corrupt_value(machine, 2)
+    assert machine.reopen().recovered.entries == entries(3, 3)
 
 
 @pytest.mark.parametrize("is_adopted", [False, True])

@@ -9,13 +9,13 @@ from twisted.internet.defer import Deferred, succeed
 from kvd.errors import DiskFull, InsufficientDiskSpace, StorageError
 from tests.replica.storage.fakes import (
     DATA_DIR,
+    SNAP,
     FakeDisk,
     StorageFixture,
     entries,
     meta_at,
     state,
 )
-from tests.support.sizes import sized
 
 ENOSPC = OSError(errno.ENOSPC, "No space left on device")
 
@@ -90,7 +90,7 @@ WAL_SETTINGS = pytest.mark.parametrize(
 
 
 @WAL_SETTINGS
-@pytest.mark.parametrize("spare_bytes", [9, 0][:: sized(1, small=2)])
+@pytest.mark.parametrize("spare_bytes", [9, 0])
 def test_running_member_resumes_whenever_its_disk_was_filled(spare_bytes, settings):
     for machine in fill_at_each_call(spare_bytes, **settings):
         for step, _ in steps_of_a_member(machine):
@@ -109,7 +109,7 @@ def test_running_member_resumes_whenever_its_disk_was_filled(spare_bytes, settin
 
 
 @WAL_SETTINGS
-@pytest.mark.parametrize("is_clean", [False, True][:: sized(1, small=2)])
+@pytest.mark.parametrize("is_clean", [False, True])
 def test_member_that_stops_on_a_full_disk_keeps_its_writes(is_clean, settings):
     for machine in fill_at_each_call(9, **settings):
         acknowledged = 3
@@ -167,6 +167,30 @@ def test_recovery_that_cannot_delete_a_segment_closes_the_wal():
         machine.recover()
     calls = [call for call in machine.disk.calls if call[0] != "remove failed"]
     assert calls[-1] == ("close", machine.segments()[-1])
+
+
+@pytest.mark.parametrize(
+    ("code", "is_purged"), [(errno.ENOSPC, True), (errno.EMFILE, False)]
+)
+def test_failed_recovery_deletes_obsolete_files_only_if_it_lacked_space(
+    code, is_purged
+):
+    """The free space that the file system reports may not show the shortage."""
+    machine = StorageFixture(segment_bytes=1, wals_keep=9).open()
+    for index in (1, 2, 3):
+        machine.save(state(), entries(index, index))
+        machine.write_snapshot(meta_at(index))
+    first_segment = machine.segments()[0]
+    machine.disk.restart()
+
+    def fail_to_open(_path):
+        raise OSError(code, "failed")
+
+    machine.disk.append_to = fail_to_open
+    with pytest.raises(StorageError):
+        machine.recover()
+    assert len(machine.disk.list(SNAP)) == (1 if is_purged else 3)
+    assert machine.disk.exists(first_segment) != is_purged
 
 
 @pytest.mark.parametrize("full", [f"{DATA_DIR}/member", "/log"])

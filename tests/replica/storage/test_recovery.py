@@ -354,6 +354,15 @@ def test_received_snapshot_newer_than_the_wal_resets_the_log():
     check_snapshot_newer_than_log()
 
 
+def test_received_snapshot_newer_than_an_empty_last_segment_resets_the_log():
+    machine = with_log(3)
+    machine.persistence.wal.cut()
+    machine.write_snapshot(meta_at(9), received=True)
+    machine.persistence._snapshots.install_received_snapshot(meta_at(9))
+    machine.reopen().save(None, entries(10, 10))
+    assert indexes(machine.reopen()) == [10]
+
+
 def test_received_snapshot_replaces_conflicting_entries():
     machine = StorageFixture().open()
     machine.save(state(commit=2), entries(1, 9))

@@ -11,6 +11,7 @@ from tests.replica.storage.backup_helpers import run
 from tests.replica.storage.corruption_helpers import (
     LAST_SAVES,
     clone,
+    corrupt_last_record,
     corrupt_value,
     files,
     history,
@@ -140,6 +141,49 @@ def test_salvage_stops_where_a_corrupt_wal_record_may_have_overwritten_entries()
     assert salvage(machine).entries == entries(1, 3)
 
 
+@pytest.mark.parametrize(
+    ("is_corrupt", "term", "commit"),
+    [(False, 2, 0), (True, 1, 0), (True, 2, 2)],
+    ids=["intact", "same term", "committed"],
+)
+def test_salvage_continues_where_no_record_can_have_overwritten_entries(
+    is_corrupt, term, commit
+):
+    machine = StorageFixture().open()
+    machine.save(state(commit=commit), entries(1, 2))
+    machine.save(state(2, commit=commit))
+    if is_corrupt:
+        corrupt_last_record(machine)
+    machine.save(None, entries(3, 3, term=term))
+    assert indexes(salvage(machine)) == [1, 2, 3]
+
+
+def test_salvage_omits_replaced_entries_of_a_later_term_than_the_snapshot():
+    machine = StorageFixture().open()
+    machine.save(state(3), entries(1, 5, term=3))
+    meta = meta_at(3, term=2)
+    machine.write_snapshot(meta, received=True)
+    machine.save(state(4, commit=3), (), meta)
+    assert salvage(machine).entries == ()
+
+
+def test_salvage_learns_from_a_later_record_how_many_entries_are_lost():
+    machine, _, _ = with_snapshot(3, last=5)
+    corrupt_value(machine, 5)
+    loss = salvage(machine).notes[-1]
+    assert loss == "left out log entries 5 to 5, of which 0 are readable"
+
+
+def test_salvage_does_not_read_segments_that_the_snapshot_covers():
+    machine = StorageFixture(segment_bytes=1, wals_keep=0).open()
+    for index in (1, 2, 3):
+        machine.save(state(), entries(index, index))
+    machine.write_snapshot(meta_at(2))
+    corrupt_value(machine, 1)
+    contents = salvage(machine)
+    assert (indexes(contents), contents.notes) == ([3], (COMPLETE,))
+
+
 @pytest.mark.parametrize("is_marked", [False, True])
 def test_salvage_omits_entries_that_a_received_snapshot_replaced(is_marked):
     machine = StorageFixture().open()
@@ -183,8 +227,9 @@ def test_salvage_loses_only_the_records_inside_an_unreadable_disk_block(monkeypa
     monkeypatch.undo()
     machine.disk.failing["read"] = OSError(errno.EACCES, "Permission denied")
     machine.disk.read = lambda path, offset, size: bytes(machine.bytes_of(path))
-    with pytest.raises(StorageError, match="Permission denied"):
+    with pytest.raises(StorageError, match="Permission denied") as caught:
         salvage(machine)
+    assert "is lost" not in str(caught.value)
 
 
 def test_failed_salvage_names_the_corrupt_snapshot():

@@ -88,6 +88,14 @@ def test_new_wal_dir_is_rejected_until_the_files_are_moved_there(member):
     member.assert_starts_without_a_warning()
 
 
+def test_file_that_is_no_segment_is_not_a_second_wal(member):
+    shutil.copytree(member.inner, member.outer)
+    for segment in member.inner.glob("*.wal"):
+        segment.unlink()
+    assert any(member.inner.iterdir()), "the sync marker remains"
+    member.assert_starts_without_a_warning()
+
+
 def test_wal_without_an_identity_file_is_not_ignored(member):
     (member.inner.parent / "identity").unlink()
     member.assert_refuses_to_start()
