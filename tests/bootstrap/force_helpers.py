@@ -23,6 +23,7 @@ from kvd.replica.storage.open import OpenedStorage
 from kvd.store.membership.codec import (
     encode_record,
 )
+from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.members import MemberRecord
 from tests.replica.apply.conftest import NOW, Machines
 from tests.replica.storage.fakes import (
@@ -76,12 +77,18 @@ def bootstrapped_storage(*, snapshot=False):
     return machine
 
 
-def forced(machine, time_ns=NOW, **options):
+def forced(machine, time_ns=NOW, *, feature_level_max=NEWEST, **options):
     opened = OpenedStorage(machine.persistence, machine.recovered)
     identity = machine.recovered.identity
     config = Config(data_dir=machine.settings.data_dir, **options)
     return machine.do(
         Deferred.fromCoroutine(
-            force_new_cluster(opened, identity, config, time_ns=time_ns)
+            force_new_cluster(
+                opened,
+                identity,
+                config,
+                time_ns=time_ns,
+                feature_level_max=feature_level_max,
+            )
         )
     )

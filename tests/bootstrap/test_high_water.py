@@ -67,3 +67,8 @@ def test_directory_that_kvd_2_0_restored_but_never_started_keeps_its_mark():
     request = encode_request(EntryRequest("high-water-mark", NO_REQUEST, NOW, body))
     mark = HighWaterMark.from_log([Entry(1, 1, EntryKind.NORMAL, request)])
     assert bumped(mark) == 7 + 10**9 + 3 * 10**6
+
+
+def test_mark_in_a_restored_log_is_read_back_unchanged():
+    mark = HighWaterMark(revision=7, time_ns=10**18, writes_per_second=3)
+    assert HighWaterMark.from_log([mark.as_entry(index=1, term=1)]) == mark

@@ -46,6 +46,8 @@ def test_equivalent_initial_cluster_values_give_the_same_bootstrap_log_entries(c
         {"initial_cluster": (("a", (A,)), ("c", (C,)))},
         {"initial_cluster": (("a", (A, B)), ("c", (C.replace("10.0.0.3", "c"),)))},
         {"initial_cluster_token": "another"},
+        {"discovery": "http://discovery.example/another"},
+        {"discovery_token": "another"},
     ],
 )
 def test_options_that_change_the_bootstrap_log_entries_also_change_the_cluster_id(

@@ -131,6 +131,25 @@ def test_initial_cluster_must_list_all_peer_urls_of_each_member():
     )
 
 
+@pytest.mark.parametrize(
+    ("recorded", "listed"),
+    [
+        (["10.0.1.2", "10.0.0.7"], ["b2.example", "m2.example"]),
+        (["b2.example", "m2.example"], ["10.0.1.2", "10.0.0.7"]),
+        (["b2.example"], ["10.0.1.2", "10.0.0.7"]),
+    ],
+    ids=["extra listed host", "extra recorded host", "other count"],
+)
+def test_resolved_peer_urls_must_match_in_both_directions(recorded, listed):
+    def urls(hosts):
+        return tuple(f"http://{host}:2380" for host in hosts)
+
+    one, _, new = CONFIG.initial_cluster
+    config = attrs.evolve(CONFIG, initial_cluster=(one, ("other", urls(listed)), new))
+    cluster = running_cluster(ONE, attrs.evolve(TWO, peer_urls=urls(recorded)), NEW)
+    assert "no match found for existing member (2, [" in join_error(cluster, config)
+
+
 def test_host_names_are_resolved_when_peer_urls_do_not_match_textually():
     by_name = ("http://m2.example:2380", "http://b2.example:2380")
     config = attrs.evolve(

@@ -9,7 +9,6 @@ from twisted.logger import capturedLogs, formatEvent
 from kvd.errors import ConfigError, DataLost, ExpectedByPeer
 from tests.bootstrap.growing_cluster import listed
 from tests.bootstrap.restored_cluster import RestoredCluster
-from tests.support.sizes import sized
 
 
 @pytest.fixture
@@ -42,7 +41,7 @@ def test_restored_member_has_its_bump_as_the_only_uncommitted_entry(cluster):
         assert status.last_index == status.commit + 1
 
 
-@pytest.mark.parametrize("has_data", [True, False][:: sized(1, small=2)])
+@pytest.mark.parametrize("has_data", [True, False])
 def test_no_member_serves_if_one_has_other_data_or_none(cluster, log, has_data):
     cluster.restore(*cluster.others)
     if has_data:
@@ -61,7 +60,7 @@ def test_empty_member_without_initial_cluster_stops_beside_restored_peers(cluste
         cluster.run(*cluster.hosts)
 
 
-@pytest.mark.parametrize("is_same_backup", [False, True][:: sized(1, small=2)])
+@pytest.mark.parametrize("is_same_backup", [False, True])
 def test_restored_members_wait_for_the_last_old_member(cluster, log, is_same_backup):
     if is_same_backup:
         cluster.restore(*cluster.hosts)
@@ -119,7 +118,7 @@ def test_member_restored_alone_ignores_empty_peers(cluster):
 
 @pytest.mark.parametrize(
     ("peers", "is_forced"),
-    [*product(["old", "restored together"], [False, True])][:: sized(1, small=3)],
+    [*product(["old", "restored together"], [False, True])],
 )
 def test_member_restored_alone_waits_for_peers_with_data(cluster, peers, is_forced):
     first = cluster.first
@@ -174,6 +173,25 @@ def test_member_restored_alone_ignores_an_old_read_replica(cluster):
     cluster.add_learner(cluster.others[0], read_replica=True)
     cluster.restore(cluster.first, is_alone=True)
     assert cluster.first in cluster.run(cluster.first, seconds=5)
+
+
+def test_member_restored_alone_knows_a_read_replica_by_its_peer_url(cluster):
+    first, replica, _ = cluster.hosts
+    cluster.restore(first, is_alone=True)
+    cluster.run(first, seconds=5)
+    cluster.add_learner(replica, read_replica=True)
+    cluster.restore(first, is_alone=True)
+    ((_, urls),) = listed(replica)
+    first.options = {"initial_cluster": (*listed(first), ("renamed", urls))}
+    assert first in cluster.run(first, seconds=5)
+
+
+def test_member_restored_alone_does_not_wait_for_itself_under_another_name(cluster):
+    first = cluster.first
+    cluster.restore(first, is_alone=True)
+    ((_, urls),) = listed(first)
+    first.options = {"initial_cluster": (("former-name", urls),)}
+    assert cluster.run(first, seconds=5) == [first]
 
 
 def test_member_restored_alone_waits_for_a_voter_that_has_a_read_replica(cluster):

@@ -155,6 +155,15 @@ def test_copied_data_directory_of_a_restored_member_can_be_restored_again(harnes
     restore_and_check(harness, "/copy")
 
 
+def test_forced_start_is_not_repeated_on_a_copy_whose_cluster_has_grown(harness):
+    restore_and_check(harness, "/data")
+    learner = {"peerURLs": ["http://10.0.0.2:2380"], "isLearner": True}
+    post(harness, b"cluster/member/add", **learner)
+    copy_directory(harness.disk, "/data", "/copy")
+    restart(harness, attrs.evolve(RESTORED, data_dir="/copy"))
+    assert len(document(post(harness, b"cluster/member/list"))["members"]) == 2
+
+
 def test_numeric_bump_revision_option_is_added_to_the_restored_revision(harness):
     _, revision = write(harness)
     restart(harness, attrs.evolve(RESTORED, data_dir="/data", bump_revision=1000))

@@ -80,7 +80,7 @@ def beside_only_a_replica(cluster):
         added_again_but_not_started,
         added_again,
         beside_only_a_replica,
-    ][:: sized(1, small=6)],
+    ],
 )
 def test_emptied_first_member_stops_without_writing_a_log(cluster, history):
     history(cluster)
@@ -151,9 +151,7 @@ def test_existing_state_prevents_a_bootstrap_while_the_peers_are_down(cluster, c
         cluster.join(cluster.first, cluster.hosts[:count])
 
 
-@pytest.mark.parametrize(
-    "recover", ["restore_first", "force_first"][:: sized(1, small=2)]
-)
+@pytest.mark.parametrize("recover", ["restore_first", "force_first"])
 def test_survivor_keeps_serving_while_old_members_dial_it(cluster, recover):
     cluster.grow()
     getattr(cluster, recover)()

@@ -2,6 +2,7 @@
 
 import json
 
+import attrs
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
@@ -37,9 +38,9 @@ class FailingService:
         body = json.dumps({"code": 9, "message": f"etcdserver: {message}"}).encode()
         return succeed(DiscoveryResponse(status, 0, body))
 
-    def cluster_size(self):
+    def cluster_size(self, config=CONFIG):
         clock, results = Clock(), []
-        reading = RegistryV3(CONFIG, clock, self).cluster_size()
+        reading = RegistryV3(config, clock, self).cluster_size()
         Deferred.fromCoroutine(reading).addBoth(results.append)
         clock.pump([0.5] * 40)
         return getattr(results[0], "value", results[0])
@@ -67,9 +68,28 @@ def test_token_that_is_rejected_repeatedly_leads_to_a_retry(error):
 
 
 @pytest.mark.parametrize(
-    "error", [(403, "permission denied"), (429, "database space exceeded")]
+    "error",
+    [
+        (403, "permission denied"),
+        (429, "database space exceeded"),
+        (400, "user name is empty"),
+    ],
 )
 def test_v3_discovery_fails_after_a_permanent_error(error):
     failure = FailingService(error).cluster_size()
     assert isinstance(failure, DiscoveryFailed)
     assert error[1] in str(failure)
+
+
+@pytest.mark.parametrize(
+    "option",
+    [
+        {"discovery_cert": "client.pem"},
+        {"discovery_cacert": "ca.pem"},
+        {"discovery_insecure_skip_tls_verify": True},
+    ],
+)
+def test_any_tls_option_makes_v3_discovery_use_https(option):
+    config = attrs.evolve(CONFIG, discovery_insecure_transport=True, **option)
+    service = FailingService((403, "permission denied"))  # only for https
+    assert isinstance(service.cluster_size(config), DiscoveryFailed)

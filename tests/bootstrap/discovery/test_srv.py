@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from kvd.bootstrap.discovery.failures import DiscoveryFailed
-from kvd.bootstrap.discovery.srv import TARGETS_MAX, SrvDiscovery, SrvTarget
+from kvd.bootstrap.discovery.srv import (
+    TARGETS_MAX,
+    SrvDiscovery,
+    SrvTarget,
+    peer_urls_in_dns,
+)
 from kvd.config.values import InitialCluster
 from tests.bootstrap.discovery.fake_dns import HTTP, TWO, FakeDns
 
@@ -212,3 +218,21 @@ def test_too_many_srv_records_are_rejected_before_any_target_is_resolved():
 def test_target_with_an_invalid_host_name_is_rejected():
     error = run_discovery(FakeDns({HTTP: [SrvTarget(0, "a b", 1)]}), look=True)
     assert "the SRV records of example.com: expected a URL without spaces" in str(error)
+
+
+def look_up_peer_urls(dns, suffix=""):
+    found = []
+    lookup = Deferred.fromCoroutine(peer_urls_in_dns(dns, "example.com", suffix))
+    lookup.addBoth(found.append)
+    return getattr(found[0], "value", found[0])
+
+
+def test_peer_urls_are_looked_up_under_the_suffix():
+    dns = FakeDns({"_etcd-server-blue._tcp.example.com": TWO[:1], HTTP: TWO})
+    assert look_up_peer_urls(dns, "blue") == ["http://infra0.example.com:2380"]
+
+
+@pytest.mark.parametrize("count", [0, TARGETS_MAX + 1])
+def test_lookup_of_peer_urls_fails_without_records_or_with_too_many(count):
+    dns = FakeDns({HTTP: TWO[:1] * count})
+    assert isinstance(look_up_peer_urls(dns), DiscoveryFailed)
