@@ -14,7 +14,6 @@ from kvd.base.process import allocator
 from kvd.errors import StorageError
 from kvd.features.ui.static_files import StaticFiles
 from tests.server.cluster_helpers import SNAP, WAL, Cluster
-from tests.support.sizes import sized
 
 # The methods of RealDisk that open a file or a directory.
 RUNNING = ("create", "append_to", "read", "sync_directory", "probe", "truncate")
@@ -70,7 +69,7 @@ def assert_recovers(cluster, member):
     cluster.assert_has_every_write(member)
 
 
-@pytest.mark.parametrize("call", RUNNING[:: sized(1, small=5)])
+@pytest.mark.parametrize("call", RUNNING)
 def test_member_continues_or_names_the_limit_if_one_kind_of_call_fails(cluster, call):
     member = cluster.follower()
     disk = cluster.hosts[member].disk
@@ -87,7 +86,7 @@ def test_member_continues_or_names_the_limit_if_one_kind_of_call_fails(cluster, 
     assert_recovers(cluster, member)
 
 
-@pytest.mark.parametrize("call", ["append_to", "truncate"][:: sized(1, small=2)])
+@pytest.mark.parametrize("call", ["append_to", "truncate"])
 def test_wal_write_outlasts_a_brief_shortage(cluster, call):
     member = cluster.follower()
     disk = cluster.hosts[member].disk
@@ -102,7 +101,7 @@ def test_wal_write_outlasts_a_brief_shortage(cluster, call):
     assert_recovers(cluster, member)
 
 
-@pytest.mark.parametrize("call", [*STARTING, "read"][:: sized(1, small=5)])
+@pytest.mark.parametrize("call", [*STARTING, "read"])
 def test_member_that_cannot_start_names_the_limit(cluster, call):
     member = cluster.follower()
     with Shortage(cluster.hosts[member].disk, [call]):
@@ -131,7 +130,7 @@ def test_leader_without_any_descriptor_serves_and_catches_up_later(cluster):
         ("receiver", "create"),
         ("receiver", "sync_directory"),
         ("receiver", "read"),
-    ][:: sized(1, small=4)],
+    ],
 )
 def test_snapshot_reaches_a_follower_after_a_shortage(cluster, side, call):
     leader, follower = cluster.leader, cluster.follower()

@@ -6,7 +6,6 @@ from kvd.frontend.v3.calls import Caller, join_chunks
 from kvd.store.protobuf import messages as pb
 from kvd.testing import InMemoryCluster
 from tests.frontend.v3.outlet import Outlet
-from tests.support.sizes import sized
 
 SERVING, NOT_SERVING = 1, 2
 
@@ -52,7 +51,7 @@ def test_cut_off_member_is_not_serving_until_it_has_a_leader_again(cluster):
     assert other_statuses() == [SERVING]
 
 
-@pytest.mark.parametrize("fault", ["kill", "pause", "stop"][:: sized(1, small=3)])
+@pytest.mark.parametrize("fault", ["kill", "pause", "stop"])
 def test_election_leaves_the_other_members_serving(cluster, fault):
     watches = [watch_health(member) for member in followers(cluster)]
     getattr(cluster.wait_for_leader(), fault)()
@@ -60,7 +59,7 @@ def test_election_leaves_the_other_members_serving(cluster, fault):
     assert [statuses() for statuses in watches] == [[SERVING], [SERVING]]
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"][:: sized(1, small=2)])
+@pytest.mark.parametrize("role", ["leader", "follower"])
 def test_member_with_the_only_stuck_disk_reports_it_until_it_recovers(cluster, role):
     member = cluster.wait_for_leader() if role == "leader" else followers(cluster)[0]
     statuses = watch_health(member)

@@ -88,7 +88,7 @@ def test_member_outlives_the_loss_of_any_file(cluster, errors, role, kind, actio
             cluster.assert_has_every_write(running)
 
 
-@pytest.mark.parametrize("kind", sorted(REPLACED)[:: sized(1, small=4)])
+@pytest.mark.parametrize("kind", sorted(REPLACED))
 def test_idle_cluster_survives_the_same_loss_on_all_members(cluster, kind):
     for member in cluster.members:
         damage(cluster, member, kind, "delete")
@@ -105,7 +105,7 @@ def test_idle_cluster_survives_the_same_loss_on_all_members(cluster, kind):
 @pytest.mark.parametrize(
     ("action", "kind"),
     [*product(["delete", "truncate"], sorted(REPLACED | {"obsolete segment"}))][
-        :: sized(1, small=3)
+        :: sized(1, small=2)
     ],
 )
 def test_member_that_dies_before_its_repair_starts_only_with_all_data(
@@ -146,7 +146,7 @@ def test_leader_replaces_a_corrupt_snapshot_that_a_follower_needs(cluster, error
     assert leader.is_leader
 
 
-@pytest.mark.parametrize("is_received", [False, True][:: sized(1, small=2)])
+@pytest.mark.parametrize("is_received", [False, True])
 def test_snapshot_is_written_again_if_its_temporary_file_is_deleted(
     cluster, errors, is_received
 ):

@@ -12,7 +12,6 @@ from kvd.server.options.load import load
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
 from tests.server.cluster_helpers import Cluster
-from tests.support.sizes import sized
 
 OTHER_URL = "http://10.9.9.9:2380"
 
@@ -126,7 +125,7 @@ def test_member_warns_of_a_changed_peer_url_option_without_a_quorum(cluster, war
         ([("listen-peer-urls", "http://0.0.0.0:2380")], 0),
         ([("initial-advertise-peer-urls", OTHER_URL)], 1),
         ([("initial-advertise-peer-urls", "http://localhost:2380")], 1),
-    ][:: sized(1, small=3)],
+    ],
 )
 def test_member_warns_only_of_a_peer_url_that_was_given(
     cluster, warnings, flags, count

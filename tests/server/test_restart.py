@@ -4,7 +4,6 @@ import pytest
 
 from kvd.errors import CorruptionError
 from kvd.testing import InMemoryCluster
-from tests.support.sizes import sized
 
 SNAP = "/data/member/snap"
 MIB = 1 << 20
@@ -36,7 +35,7 @@ def cluster():
         yield cluster
 
 
-@pytest.mark.parametrize("damage", [*DAMAGE][:: sized(1, small=2)])
+@pytest.mark.parametrize("damage", DAMAGE)
 def test_member_serves_all_data_without_its_corrupt_newest_snapshot(cluster, damage):
     (member,) = cluster.members
     disk = member._host.disk
@@ -50,7 +49,7 @@ def test_member_serves_all_data_without_its_corrupt_newest_snapshot(cluster, dam
     assert f"{newest}.damaged" in disk.list(SNAP)
 
 
-@pytest.mark.parametrize("damage", [*DAMAGE][:: sized(1, small=3)])
+@pytest.mark.parametrize("damage", DAMAGE)
 def test_member_serves_nothing_if_all_its_snapshots_are_corrupt(cluster, damage):
     """A full disk once left etcd with only empty snapshots (etcd issue 5518)."""
     (member,) = cluster.members

@@ -6,7 +6,6 @@ import pytest
 
 from kvd.client.v3 import PermissionDenied
 from tests.server.cluster_helpers import Cluster
-from tests.support.sizes import sized
 
 ROOT_ROUTES = (
     ("GET", "/backup/snapshot"),
@@ -60,7 +59,7 @@ def request(cluster, member, method, path, auth=None):
         (True, True, V2_ROOT),
         (False, False, V2_ROOT),
         (False, True, V3_ROOT),
-    ][:: sized(1, small=3)],
+    ],
 )
 def test_all_administrative_routes_accept_the_same_root(
     cluster, enable_v2, has_v3_auth, root

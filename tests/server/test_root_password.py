@@ -12,7 +12,6 @@ from kvd.server.root_password import read_root_password
 from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.protobuf import messages as pb
 from kvd.testing.memory.simulation import MemorySimulation
-from tests.support.sizes import sized
 
 
 @pytest.fixture
@@ -85,7 +84,7 @@ def test_password_file_is_read_before_privileges_are_dropped():
     assert "/password" in Config(root_password_file="/password").key_files
 
 
-@pytest.mark.parametrize("size", [1, 3][:: sized(1, small=2)])
+@pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("changes", range(4))
 def test_power_cut_after_any_step_never_leaves_the_cluster_open(file, size, changes):
     simulation = MemorySimulation(size, seed=changes, iterations_max=100_000)
@@ -108,7 +107,7 @@ def test_power_cut_after_any_step_never_leaves_the_cluster_open(file, size, chan
         {"user_add": {"name": "root", "hashedPassword": "unknown"}},
         {"user_add": {"name": "root"}},
         {"alarm": {"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 1}},
-    ][:: sized(1, small=3)],
+    ],
 )
 def test_first_restarted_member_protects_an_open_cluster(simulation, file, entry):
     restart(simulation.hosts)

@@ -8,8 +8,6 @@ import sys
 
 import pytest
 
-from tests.support.sizes import sized
-
 # Each of these takes about as long to import as everything a simple command needs.
 HEAVY = [
     "attr",
@@ -46,7 +44,7 @@ print(*(name for name in {HEAVY} if name in sys.modules))
         "--api 3 --endpoints unix:///none role list",
         "help",
         "zz",
-    ][:: sized(1, small=3)],
+    ],
 )
 def test_basic_kvctl_commands_avoid_slow_imports(line):
     done = subprocess.run(

@@ -20,7 +20,6 @@ from tests.client.cluster import (
     is_pending,
     result,
 )
-from tests.support.sizes import sized
 
 NO_LEADER = 500, error_body(300, "Raft Internal Error", "etcdserver: no leader")
 FAULTS = ["pause", "isolate"]
@@ -58,7 +57,7 @@ def test_reads_leave_a_member_that_has_just_failed(members, fault, step, seconds
     within(cluster, 0.2, v2.set("/k", "w"), v3.put("/k", "w"))
 
 
-@pytest.mark.parametrize("fault", FAULTS[:: sized(1, small=2)])
+@pytest.mark.parametrize("fault", FAULTS)
 def test_idle_watches_leave_a_failed_member(members, fault):
     cluster, order = members
     clients = cluster.client(*order), cluster.v3_client(*order)

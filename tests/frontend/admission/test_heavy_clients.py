@@ -56,7 +56,7 @@ def test_concurrent_huge_list_requests_are_not_rejected_for_lack_of_memory(
     assert member.admission.events["throttled"]
 
 
-@pytest.mark.parametrize("connections", [20, 1][:: sized(1, small=2)])
+@pytest.mark.parametrize("connections", [20, 1])
 def test_concurrent_large_gets_are_not_rejected_for_lack_of_memory(
     start_member, connections
 ):

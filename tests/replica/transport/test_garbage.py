@@ -30,7 +30,7 @@ from kvd.replica.transport.settings import PeerSettings
 from tests.replica.transport.garbage_helpers import box
 from tests.replica.transport.network import TransportCluster
 from tests.replica.transport.raw_peer import RawPeerClient
-from tests.support.sizes import random_runs, sized
+from tests.support.sizes import random_runs
 from tests.support.sources import source_nodes
 
 
@@ -98,7 +98,7 @@ def test_malformed_amp_input_closes_the_connection_without_an_error_log(
     assert len(boxes) >= 69
     cluster = TransportCluster().start()
     one, two = cluster.members
-    for item in boxes[:: sized(1, small=3)]:
+    for item in boxes:
         strange = RawPeerClient(cluster, one).write(item)
         cluster.run(6)
         assert strange.closed, item[:80]
@@ -151,7 +151,7 @@ def test_http_tls_or_oversized_input_on_the_peer_port_is_logged_with_an_explanat
 
 
 def test_connecting_member_survives_a_malformed_handshake_response(logged_failures):
-    for item in [*garbage_boxes()][:: sized(1, small=3)]:
+    for item in garbage_boxes():
         cluster = TransportCluster()
         one, two = cluster.members
 

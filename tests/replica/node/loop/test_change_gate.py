@@ -12,7 +12,6 @@ from kvd.replica.interfaces import AppliedResult
 from tests.bootstrap.growing_cluster import GrowingCluster
 from tests.replica.node.fakes import FakeCluster
 from tests.replica.node.node_helpers import put
-from tests.support.sizes import sized
 
 FROZEN_SECONDS = 1000.0
 
@@ -72,7 +71,7 @@ def test_member_with_a_frozen_disk_can_be_removed(cluster):
     assert isinstance(cluster.result(remove(cluster.leader, frozen)), AppliedResult)
 
 
-@pytest.mark.parametrize("writes", [5, 0][:: sized(1, small=2)])
+@pytest.mark.parametrize("writes", [5, 0])
 @pytest.mark.parametrize("is_resumed", [True, False])
 def test_promotion_in_a_new_cluster_waits_for_a_learner_that_had_caught_up(
     writes, is_resumed

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from kvd.cli.kvctl.commands.move.extra_access import warn_of_extra_access
-from tests.support.sizes import sized
 
 
 def compare(clusters, api):
@@ -73,7 +72,7 @@ def test_target_without_the_v2_authentication_of_the_source_is_reported(clusters
     assert "guest does not restrict" in message
 
 
-@pytest.mark.parametrize("api", ["2", "3"][:: sized(1, small=2)])
+@pytest.mark.parametrize("api", ["2", "3"])
 def test_account_comparison_gives_up_with_a_warning_if_the_source_is_down(
     clusters, api
 ):
