@@ -159,6 +159,28 @@ def test_done_alone_reports_whether_a_lost_claim_mattered(
     assert (run(work()), len(losses())) == (not has_rival, 1)
 
 
+@pytest.mark.parametrize("step", range(2), ids=["removing", "cleaning up"])
+def test_done_that_is_canceled_after_a_loss_leaves_the_report_to_the_block(
+    run, client, other, wire, sleep, step
+):
+    async def work():
+        await Queue(client, "/q").put("a")
+        async with await Queue(client, "/q").take() as claim:
+            await other.delete(claim.key)
+            await (await Queue(other, "/q").take()).done()
+            await claim.when_lost()
+            await sleep(0)
+            wire.plan("pause", skip=step)
+            finishing = claim.done()
+            await sleep(0.1)
+            finishing.cancel()
+            with pytest.raises(CancelledError):
+                await finishing
+
+    with pytest.raises(LockLost):
+        run(work())
+
+
 def test_checking_is_held_after_a_pause_does_not_use_up_the_cancellation(
     member, run, client, sleep, monkeypatch
 ):
