@@ -48,6 +48,51 @@ def test_attempt_succeeds_after_a_restart_has_extended_the_old_lease(
     assert run(attempt(client)).is_held
 
 
+def test_attempt_succeeds_if_the_old_key_is_removed_while_a_response_is_in_flight(
+    member, run, client, wire, attempt
+):
+    held = run(attempt(client))
+    wire.plan("pause")
+    held.release()
+    wire.broken["kv/txn"] = "pause response"
+    trying = attempt(client)
+    member.settle()
+    wire.broken.clear()
+    wire.resume_oldest()
+    wire.resume()
+    assert run(trying).is_held
+
+
+def test_take_waits_through_an_outage_during_the_removal_of_an_old_claim(
+    member, run, client, other, wire, store
+):
+    queue = Queue(client, "/q", ttl=2)
+    name = run(queue.put("a"))
+    claim = run(queue.take())
+    store.delete(f"/q/items/{name}")
+    wire.outage = "refuse"
+    run(claim.release())
+    wire.plan(None)
+    taking = queue.take()
+    assert is_waiting(member, taking, 3)
+    wire.outage = None
+    run(Queue(other, "/q").put("b"))
+    assert run(taking).item.text == "b"
+
+
+@pytest.mark.parametrize(
+    ("outage", "count"), [(None, 0), ("deny", 0), ("refuse", 1)], ids=str
+)
+def test_old_key_is_remembered_only_while_its_removal_may_still_succeed(
+    run, client, wire, outage, count
+):
+    held = run(Lock(client, "/p", ttl=2).acquire())
+    wire.outage = outage
+    run(held.release())
+    assert len(client.abandoned_keys.at("/p")) == count
+    assert client.abandoned_keys.at("/other") == {}
+
+
 def test_attempt_still_fails_for_a_key_that_its_client_holds(run, client, attempt):
     run(run(attempt(client)).release())
     run(attempt(client))

@@ -9,6 +9,7 @@ import pytest
 from treq.client import HTTPClient
 from twisted.internet import defer, error
 from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.protocol import Protocol
 from twisted.python.failure import Failure
 from twisted.web.client import FileBodyProducer, ResponseNeverReceived
 from twisted.web.http_headers import Headers
@@ -26,6 +27,7 @@ from kvd.client.recipes import (
 )
 from kvd.client.v3 import PermissionDenied
 from tests.client.cluster import A, FakeResponse, result
+from tests.client.recipes.wire import cancel
 from tests.client.v3.gateway import FakeGateway, kv, line
 
 
@@ -347,6 +349,21 @@ def test_garbage_collected_response_no_longer_counts_as_in_flight(
     assert [load.in_flight for load in loads] == [0, 0]
 
 
+def test_dropped_response_counts_as_in_flight_while_its_body_is_being_read(
+    cluster, registry, network
+):
+    agent = ServiceAgent(registry, network, picker=LeastRequests)
+    pending = request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
+    response = network.last.send_headers(200)
+    result(pending).deliverBody(Protocol())
+    del pending
+    gc.collect()
+    cancel(request_service(agent))
+    request_service(agent)
+    assert network.hosts == ["w1", "w2", "w2"]
+    response.end()
+
+
 def test_request_with_an_empty_response_body_stops_counting_as_in_flight_at_once(
     cluster, registry, network
 ):
@@ -392,6 +409,12 @@ def test_relative_redirect_goes_to_the_same_instance(cluster, agent, network):
     network.last.send_headers(200)
     reply = result(pending)
     assert (reply.code, reply.history()[0].code) == (200, 302)
+
+
+def test_location_of_a_created_resource_names_its_instance(cluster, agent, network):
+    pending = request_with_instances(cluster, agent, node("w1", 7))
+    network.last.send_headers(201, Location="/new")
+    assert result(pending).headers.getRawHeaders("Location") == ["http://w1:80/new"]
 
 
 def test_request_times_out_waiting_for_the_instance_list(cluster, registry, network):

@@ -142,6 +142,13 @@ def test_all_instances_are_used_when_all_are_ejected(clock):
     assert service.picks(4) == "abab"
 
 
+def test_preferred_instance_is_chosen_only_while_it_is_healthy(clock):
+    service = Service(clock, RoundRobin(), *"ab")
+    assert service.balancer.pick(preferred="b").instance.id == "b"
+    service.fail("b")
+    assert service.balancer.pick(preferred="b").instance.id == "a"
+
+
 def test_request_is_not_retried_on_an_instance_that_it_already_tried(clock):
     service = Service(clock, RoundRobin(), *"ab")
     tried = [service.load("a")]

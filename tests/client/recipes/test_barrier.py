@@ -21,6 +21,12 @@ def test_barrier_without_a_key_is_open(run, barrier):
     assert (run(barrier.is_blocked()), run(barrier.wait())) == (False, None)
 
 
+@pytest.mark.parametrize("value", ["", "closed", "blockedx 1"])
+def test_barrier_with_any_other_value_is_open(run, barrier, store, value):
+    store.put("/gate", value)
+    assert (run(barrier.is_blocked()), run(barrier.wait())) == (False, None)
+
+
 def test_is_blocked_waits_through_an_outage(member, run, barrier, wire):
     wire.outage = "refuse"
     checking = barrier.is_blocked()

@@ -72,6 +72,26 @@ def test_waiter_with_heartbeats_does_not_poll(member, run, client, other, wire):
     assert wire.methods == []
 
 
+def test_waiter_keeps_polling_after_a_poll_has_failed(member, run, client, other, wire):
+    wire.broken["watch"] = "pause"
+    waiting, release = run(lock(client, other))
+    member.settle()
+    wire.outage = "refuse"
+    assert is_waiting(member, waiting, 6)
+    wire.outage = None
+    run(release())
+    assert run(waiting, 6).is_held
+
+
+def test_waiter_for_a_lock_polls_only_the_key_ahead(member, run, client, other, wire):
+    wire.broken["watch"] = "buffer body"
+    waiting, _ = run(lock(client, other))
+    member.settle()
+    wire.reset()
+    assert is_waiting(member, waiting, 6)
+    assert [name for name in wire.methods if name.startswith("kv/")] == ["kv/range"]
+
+
 def test_polling_does_not_make_a_waiter_miss_a_brief_release(
     member, run, client, other, wire
 ):

@@ -227,6 +227,32 @@ def test_lost_swap_is_not_mistaken_for_a_rival_that_repeats_one_of_its_ids(
     assert run(roomy.value()) == 11
 
 
+def test_lost_swap_is_not_mistaken_for_a_rival_that_repeats_it_later(
+    member, run, counter, rival, wire
+):
+    wire.plan("lose request", "pause", skip=1)
+    adding = counter.add(1, operation="a")
+    member.advance(0.3)
+    run(rival.add(10))
+    run(rival.add(1, operation="a"))
+    wire.resume()
+    assert run(adding) == 11
+
+
+@pytest.mark.parametrize("value", ["7", "text"])
+def test_add_is_ambiguous_if_the_key_is_overwritten_after_a_lost_response(
+    member, run, counter, store, wire, value
+):
+    run(counter.add())
+    wire.plan("lose response", "pause", skip=1)
+    adding = counter.add()
+    member.advance(0.3)
+    store.put("/n", value)
+    wire.resume()
+    with pytest.raises(AmbiguousWrite):
+        run(adding)
+
+
 def test_full_swap_leaves_enough_history_to_find_it_after_other_additions(
     member, run, roomy, other, wire
 ):

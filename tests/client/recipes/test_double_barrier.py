@@ -5,7 +5,7 @@ from twisted.internet.defer import gatherResults
 
 from kvd.client.recipes import DoubleBarrier
 from kvd.client.v3 import PermissionDenied, prefix
-from tests.client.recipes.wire import FAULTS, cancel, is_waiting
+from tests.client.recipes.wire import FAULTS, cancel, is_waiting, suspend
 
 pytestmark = pytest.mark.slow
 
@@ -28,6 +28,30 @@ def test_clients_enter_when_the_last_one_arrives(member, run, barrier, partner, 
     assert {it.round for it in inside} == {round_key.mod_revision}
     names = round_key.text.split()[1:]
     assert [f"/meet/present/{name}" for name in names] == [it.key for it in inside]
+
+
+def test_round_does_not_start_if_a_waiter_withdraws_at_the_last_moment(
+    member, barrier, store, wire
+):
+    store.put(key := "/meet/present/partner", "")
+    wire.plan("pause", skip=3)
+    entering = barrier.enter()
+    member.settle()
+    store.delete(key)
+    wire.resume()
+    assert is_waiting(member, entering)
+
+
+def test_client_suspended_past_its_ttl_does_not_enter_with_its_old_key(
+    member, run, client, barrier, partner, monkeypatch
+):
+    entering = barrier.enter()
+    member.settle()
+    suspend(monkeypatch, client, 27)
+    run(partner.enter())
+    member.settle()
+    monkeypatch.undo()
+    assert is_waiting(member, entering)
 
 
 def test_leave_waits_for_all_participants(member, run, barrier, partner):

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
-from kvd.client import Limits, recipes
+from kvd.client import Limits, NoResponse, recipes
 from kvd.client.recipes import Lock
 from kvd.client.v3 import PermissionDenied, Put, owned
 from tests.client.recipes.wire import FAULTS, LOSSES, Wire, cancel, is_waiting, suspend
@@ -98,6 +98,20 @@ def test_handover_costs_the_same_with_any_number_of_waiters(member, run, store, 
         costs.append((wire.methods, wire.received_bytes))
     assert len(costs[1][0]) <= len(costs[0][0])
     assert costs[1][1] < costs[0][1] + 50
+
+
+def test_waiter_watches_only_the_key_ahead(
+    member, run, client, lock, rival, monkeypatch
+):
+    held, watched, watch = run(rival.acquire()), [], client.watch
+
+    def record(keys, **options):
+        watched.append(keys)
+        return watch(keys, **options)
+
+    monkeypatch.setattr(client, "watch", record)
+    assert is_waiting(member, lock.acquire())
+    assert watched == [held.key.encode()]
 
 
 def test_try_acquire_leaves_no_key_behind_if_the_lock_is_busy(run, lock, rival, store):
@@ -227,6 +241,41 @@ def test_waiter_suspended_past_its_ttl_joins_again(
     assert run(acquiring, 1).token > revision
 
 
+def test_client_suspended_while_it_creates_its_key_does_not_use_that_key(
+    member, run, client, lock, store, wire, monkeypatch
+):
+    wire.plan("pause response", skip=1)
+    acquiring = lock.acquire()
+    member.settle()
+    revision = store.put("/unrelated", "")
+    suspend(monkeypatch, client, 27)
+    wire.resume()
+    monkeypatch.undo()
+    assert run(acquiring, 1).token > revision
+
+
+def test_waiter_that_times_out_has_left_the_queue(run, client, lock, rival, wire):
+    held = run(rival.acquire())
+    wire.delay_seconds = 0.1
+    with pytest.raises(TimeoutError):
+        run(client.timeouts.limit_wait(lock.acquire, 1, writes=False))
+    assert [contender.key for contender in run(rival.contenders())] == [held.key]
+
+
+@pytest.mark.parametrize(("seconds", "error"), [(0.5, TimeoutError), (2, NoResponse)])
+def test_waiter_that_times_out_blames_the_cluster_only_for_a_lasting_outage(
+    member, run, client, lock, rival, wire, seconds, error
+):
+    run(rival.acquire())
+    acquiring = client.timeouts.limit_wait(lock.acquire, 3, writes=False)
+    member.advance(3 - seconds)
+    wire.outage = "refuse"
+    with pytest.raises(NoResponse):
+        run(client.get("/unrelated"))
+    with pytest.raises(error):
+        run(acquiring)
+
+
 # -- Reusing leases --------------------------------------------------------------------
 
 
@@ -272,6 +321,25 @@ def test_holder_of_a_reused_lease_is_warned_before_the_lease_expires(
     assert held.is_held
     run(acquiring)
     assert not held.is_held
+
+
+def test_ttl_of_a_new_lease_counts_from_when_it_was_requested(member, run, lock, wire):
+    wire.plan("pause response")
+    acquiring = lock.acquire()
+    member.advance(2)
+    wire.resume()
+    held = run(acquiring)
+    wire.outage = "refuse"
+    member.advance(25.5)
+    assert not held.is_held
+
+
+def test_idle_lease_is_not_reused_after_the_clock_was_set_back(
+    run, client, lock, store
+):
+    lease_id, _ = run(client.leases.take(TTL))
+    client.leases.put_back(lease_id, TTL, client.clock.seconds() + 60)
+    assert store.get(run(lock.acquire()).key).lease != lease_id
 
 
 def test_revoked_idle_leases_are_replaced(run, client, lock, store):
@@ -335,6 +403,13 @@ def test_failed_renewal_is_retried_in_time(member, run, lock, wire, fault, step)
     member.advance(TTL + 5)
     assert held.is_held
     wire.reset()
+
+
+def test_short_ttl_leaves_each_renewal_enough_time(member, run, client, wire):
+    held = run(Lock(client, "/lock", ttl=3).acquire())
+    wire.delay_seconds = 0.4
+    member.advance(4)
+    assert held.is_held
 
 
 def test_holder_is_told_that_the_lock_is_lost_before_its_key_can_expire(
@@ -447,6 +522,32 @@ def test_release_continues_after_its_deferred_is_canceled(
     cancel(held.release())
     member.advance(1)
     assert store.values("/lock/") == {}
+
+
+def test_release_gets_past_a_request_that_hangs(run, lock, store, wire):
+    held = run(lock.acquire())
+    wire.plan("pause", "pause")
+    run(held.release())
+    assert store.values("/lock/") == {}
+
+
+def test_release_that_has_timed_out_waits_longer_for_a_slow_cluster(
+    member, run, lock, store, wire
+):
+    held = run(lock.acquire())
+    wire.delay_seconds = 2
+    run(held.release())
+    member.advance(3)
+    assert store.values("/lock/") == {}
+
+
+@pytest.mark.parametrize("outage", [None, "refuse", "deny"])
+def test_release_warns_unless_it_is_confirmed(run, lock, wire, log_lines, outage):
+    held = run(lock.acquire())
+    wire.outage = outage
+    run(held.release())
+    warnings = [line for line in log_lines if line.startswith("warn could not release")]
+    assert len(warnings) == (outage is not None)
 
 
 def test_release_is_retried_until_the_key_has_expired(member, run, lock, wire):

@@ -241,6 +241,23 @@ def test_lead_does_not_succeed_if_closing_the_client_ends_its_work(member, run, 
         run(leading)
 
 
+def test_closing_the_client_waits_until_its_leader_has_cleaned_up_and_resigned(
+    member, run, client, sleep, store, losses
+):
+    async def work(_):
+        try:
+            await Deferred()
+        finally:
+            await sleep(1)
+
+    leading = Election(client, "/elect").lead("ann", work)
+    member.settle()
+    run(client.close())
+    assert (store.values("/elect/"), losses()) == ({}, [])
+    with pytest.raises(Closed):
+        run(leading)
+
+
 def test_leader_that_resigns_during_its_work_campaigns_again(member, run, client):
     terms = []
 
@@ -278,6 +295,14 @@ def test_renewal_does_not_take_a_slow_done_for_a_loss(
     member.advance(2)
     wire.resume()
     assert (run(finishing), losses()) == (None, [])
+
+
+def test_done_after_a_release_logs_no_loss(run, client, losses):
+    run(Queue(client, "/q").put("a"))
+    claim = run(Queue(client, "/q").take())
+    run(claim.release())
+    run(claim.done())
+    assert losses() == []
 
 
 def test_renewal_notices_a_loss_after_a_canceled_done(member, run, client, wire, store):
@@ -356,6 +381,19 @@ def test_error_of_a_deposed_leader_is_logged(run, client, log_lines):
 
     run(Election(client, "/elect").lead("ann", work))
     assert any("work raised KeyError('cleanup')" in line for line in log_lines)
+
+
+def test_cancellation_of_a_deposed_leader_is_not_logged(run, client, log_lines):
+    terms = []
+
+    async def work(held):
+        terms.append(held)
+        if len(terms) == 1:
+            await client.delete(held.key)
+            await Deferred()
+
+    run(Election(client, "/elect").lead("ann", work))
+    assert (len(terms), [line for line in log_lines if "raised" in line]) == (2, [])
 
 
 def test_discarded_block_logs_why_it_releases_the_lock(member, lock, store, log_lines):

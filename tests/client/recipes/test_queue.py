@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 import pytest
-from twisted.internet.defer import gatherResults
+from twisted.internet.defer import gatherResults, succeed
 
 from kvd.client import (
     BadResponse,
@@ -14,8 +14,9 @@ from kvd.client import (
     RequestRejected,
 )
 from kvd.client.recipes import ClaimLost, Full, Item, Queue
-from kvd.client.v3 import PermissionDenied, prefix
-from tests.client.recipes.wire import FAULTS, LOSSES, cancel, is_waiting, suspend
+from kvd.client.v3 import Client, PermissionDenied, prefix
+from kvd.testing import InMemoryMember
+from tests.client.recipes.wire import FAULTS, LOSSES, Wire, cancel, is_waiting, suspend
 
 TTL = 30
 
@@ -161,6 +162,22 @@ def test_items_imported_from_a_cluster_with_a_higher_revision_stay_ahead(
     assert drain(run, queue, 43) == expected
 
 
+def test_producer_looks_for_imported_items_again_if_the_revision_goes_back(
+    run, queue, wire, monkeypatch
+):
+    for _ in range(5):
+        imported = run(queue.put("old"))
+    with InMemoryMember() as successor:
+        successor.result_of(successor.v3_client().put(f"/q/items/{imported}", "old"))
+
+        def forward(*arguments, **options):
+            pending = Wire(successor).request(*arguments, **options)
+            return succeed(successor.result_of(pending))
+
+        monkeypatch.setattr(wire, "request", forward)
+        assert run(queue.put("new")) > imported
+
+
 def test_overlapping_puts_are_taken_in_the_order_in_which_they_were_applied(run, queue):
     run(gatherResults([queue.put(str(number)) for number in range(20)]))
     stored = [item.text for item in run(queue.items())]
@@ -204,6 +221,20 @@ def test_queue_that_exceeds_the_response_limit_can_be_listed_and_drained(member,
         run(queue.put(text))
     assert [item.text for item in run(queue.items())] == texts
     assert drain(run, queue, 12) == texts
+
+
+def test_listing_starts_again_after_a_compaction_between_two_pages(
+    member, run, queue, store, wire, monkeypatch
+):
+    monkeypatch.setattr("kvd.client.recipes.keys.PAGE_KEYS", 2)
+    store.put_all((f"/q/items/{name}", name) for name in "abc")
+    wire.plan("pause", skip=1)
+    listing = queue.items()
+    member.settle()
+    store.delete("/q/items/a")
+    store.compact()
+    wire.resume()
+    assert [item.text for item in run(listing)] == ["b", "c"]
 
 
 @pytest.mark.parametrize("name", ["{:020}", "f{:03}"], ids=["ordered", "random"])
@@ -371,11 +402,49 @@ def test_worker_gives_up_an_item_that_another_worker_claimed_later(
     run(claim.done())
 
 
+def test_worker_whose_claim_was_replaced_records_no_attempt(
+    member, queue, rival, store, wire
+):
+    name, taking = paused_take(member, queue, rival, wire)
+    store.revoke(*store.leases())
+    store.put(f"/q/claims/{name}", "")
+    wire.resume()
+    assert is_waiting(member, taking)
+    assert store.get(f"/q/items/{name}").text == "0 0 - sweep"
+
+
+def test_take_that_does_not_wait_tries_again_after_a_lost_race(
+    member, run, client, queue, rival, wire
+):
+    run(rival.put("a"))
+    wire.plan("pause", skip=2)
+    taking = client.timeouts.limit_wait(queue.take, 0, writes=False)
+    member.settle()
+    drain(run, rival, 1)
+    run(rival.put("b"))
+    wire.resume()
+    assert run(taking).item.text == "b"
+
+
 def test_worker_suspended_during_its_claim_does_not_use_that_claim(
     member, run, client, queue, rival, store, wire, monkeypatch
 ):
     name, taking = paused_take(member, queue, rival, wire)
     token = store.get(f"/q/claims/{name}").create_revision
+    suspend(monkeypatch, client, 27)
+    wire.resume()
+    monkeypatch.undo()
+    assert run(taking).token > token
+
+
+def test_worker_suspended_during_its_claim_of_a_large_item_does_not_use_that_claim(
+    member, run, client, queue, store, wire, monkeypatch
+):
+    store.put("/q/items/large", b"x" * (1536 * 1024 - 100))
+    wire.plan("pause", skip=4)
+    taking = queue.take()
+    member.settle()
+    token = store.get("/q/claims/large").create_revision
     suspend(monkeypatch, client, 27)
     wire.resume()
     monkeypatch.undo()
@@ -472,6 +541,39 @@ def test_done_raises_claim_lost_if_another_worker_has_finished_the_item(
     for _ in range(2):
         with pytest.raises(ClaimLost):
             run(claim.done())
+
+
+def test_request_that_was_never_sent_does_not_hide_that_another_worker_finished(
+    run, claim, rival, store, wire
+):
+    store.delete(claim.key)
+    drain(run, rival, 1)
+    wire.plan("refuse")
+    with pytest.raises(ClaimLost):
+        run(claim.done())
+
+
+def test_done_that_fails_over_recognizes_its_own_removal(member, run, wire):
+    client = Client(member.reactor, [member.url, "http://10.0.0.1:2379"], http=wire)
+    queue = Queue(client, "/q")
+    run(queue.put("sweep"))
+    claim = run(queue.take())
+    wire.plan("lose response")
+    assert run(claim.done()) is None
+    run(client.close())
+
+
+def test_lease_is_not_reused_after_an_attempt_to_revoke_it(
+    member, run, claim, queue, store, wire
+):
+    wire.plan("deny", "late")
+    claim.release()
+    member.settle()
+    run(claim.done())
+    run(queue.put("mop"))
+    second = run(queue.take())
+    wire.deliver_late_requests()
+    assert store.get(second.key) is not None
 
 
 @pytest.mark.parametrize("fault", [None, *LOSSES])

@@ -64,6 +64,30 @@ def test_replaced_instance_is_notified_logs_it_and_does_not_register_again(
     assert (address(store), newer.is_registered) == ("new:80", True)
 
 
+def test_delayed_write_of_a_lost_instance_does_not_replace_its_successor(
+    member, run, registration, other, store, wire
+):
+    store.delete(KEY)
+    run(registration.when_lost())
+    wire.plan("pause", skip=1)
+    member.settle()
+    assert wire.methods[-2:] == ["lease/grant", "kv/txn"]
+    run(ServiceRegistry(other).register("web", "w1", "new:80"))
+    wire.resume()
+    with pytest.raises(Replaced):
+        run(registration.when_registered())
+    assert address(store) == "new:80"
+
+
+def test_registration_may_be_stopped_by_the_callback_that_reports_its_replacement(
+    run, registration, other, store
+):
+    run(ServiceRegistry(other).register("web", "w1", "new:80"))
+    run(registration.when_lost())
+    run(registration.when_registered().addErrback(lambda _: registration.stop()))
+    assert address(store) == "new:80"
+
+
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("step", range(3))
 def test_faulty_request_cannot_undo_a_later_registration(
@@ -250,6 +274,22 @@ def test_malformed_registrations_are_listed_as_unreadable(run, registry, store):
     assert instances.unreadable == tuple(keys)
 
 
+def test_deeply_nested_registration_is_listed_as_unreadable(run, registry, store):
+    store.put(KEY, "[" * 100_000)
+    run((instances := registry.instances("web")).start())
+    assert instances.unreadable == (KEY,)
+
+
+def test_new_instance_lists_do_not_all_pick_the_same_instance(run, registry, store):
+    store.put_all((f"{KEY}{number}", '{"address": "a"}') for number in range(20))
+    picked = set()
+    for _ in range(10):
+        run((instances := registry.instances("web")).start())
+        picked.add(instances.pick().id)
+        instances.close()
+    assert len(picked) > 1
+
+
 def test_instance_list_can_be_started_again_after_permission_was_denied(
     run, registry, wire
 ):
@@ -275,6 +315,25 @@ def test_instance_list_may_be_closed_by_its_callback(run, registry, store, wire)
     with pytest.raises(Closed):
         run(instances.start())
     assert "watch" not in wire.methods
+
+
+def test_instance_list_may_be_closed_by_the_callback_for_a_later_change(
+    run, registry, store
+):
+    run((instances := registry.instances("web", lambda _: instances.close())).start())
+    add(store, "w1")
+    add(store, "w2")
+    assert [instance.id for instance in instances] == ["w1"]
+
+
+def test_instance_list_may_be_closed_by_the_callback_for_a_failed_start(
+    run, client, registry, wire
+):
+    wire.outage = "refuse"
+    starting = (instances := registry.instances("web")).start()
+    starting.addErrback(lambda failure: (failure.type, instances.close()))
+    client.close()
+    assert run(starting) == (Closed, None)
 
 
 def test_canceling_the_start_of_an_instance_list_stops_its_retries(

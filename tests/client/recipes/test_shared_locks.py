@@ -58,6 +58,19 @@ def test_contender_has_the_process_key_and_token_of_the_holder(run, client):
     assert found.name.endswith(f"pid={os.getpid()}")
 
 
+@pytest.mark.parametrize(("kind", "ahead"), [("w", 1), ("s", 2)])
+def test_release_does_not_wake_a_waiter_further_back(
+    member, run, client, other, wire, kind, ahead
+):
+    held = run(KINDS[kind](other).acquire())
+    for owner in [*[other] * ahead, client]:
+        is_waiting(member, KINDS[kind](owner).acquire(), 0)
+    wire.reset()
+    run(held.release())
+    member.settle()
+    assert wire.methods == []
+
+
 @pytest.mark.parametrize("kinds", ["sss", "rrrw", "wr"])
 def test_try_acquire_fails_only_if_it_would_have_to_wait(run, client, store, kinds):
     *holders, last = [run(KINDS[kind](client).try_acquire()) for kind in kinds]

@@ -2,7 +2,7 @@
 
 import pytest
 from twisted.internet.address import IPv4Address
-from twisted.internet.defer import CancelledError, Deferred, FirstError
+from twisted.internet.defer import CancelledError, Deferred, FirstError, gatherResults
 from twisted.internet.error import ConnectingCancelledError
 from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
@@ -57,6 +57,25 @@ def test_shutdown_waits_for_the_cleanup_and_hides_only_the_cancellation(error):
     assert [it and it.type for it in results] == [
         KeyError if error is KeyError else None
     ]
+
+
+def test_client_stays_open_until_all_gathered_work_has_been_canceled():
+    was_closed = []
+    last = Deferred(lambda _: was_closed.append(client.retries.is_closed))
+    work = gatherResults([Deferred(), last], consumeErrors=True)
+    reactor, client, results = start(work)
+    reactor.shut_down()
+    reactor.advance(0)
+    assert (was_closed, results) == ([False], [None])
+
+
+def test_error_that_is_its_own_cause_is_no_cancellation():
+    error = KeyError()
+    error.__cause__ = error
+    reactor, _, results = start(Deferred(lambda it: it.errback(error)))
+    reactor.shut_down()
+    reactor.advance(0)
+    assert results[0].value is error
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,8 @@ from twisted.internet.defer import gatherResults
 
 from kvd.client import Closed, Limits, OutcomeUnknown
 from kvd.client.recipes import Message, Missed, PositionLost, Topic
-from kvd.client.v3 import PermissionDenied
+from kvd.client.recipes.subscription import Retention
+from kvd.client.v3 import KeyValue, PermissionDenied
 from tests.client.recipes.wire import FAULTS, cancel, is_waiting
 
 pytestmark = pytest.mark.slow
@@ -101,6 +102,14 @@ def test_failed_trim_does_not_fail_the_publish_and_is_made_up_for(
     assert texts(store) == ["c"]
 
 
+def test_trim_that_fails_halfway_leaves_no_gap(run, client, store, wire):
+    keys = [f"/t/{number:02}" for number in range(70)]
+    store.put_all((key, "") for key in keys)
+    wire.plan("deny", skip=4)
+    run(Topic(client, "/t", retain_seconds=None, retain_max=1).publish("tea"))
+    assert [key for key in store.values("/t/") if key in keys] == keys[64:]
+
+
 def test_burst_of_separate_topic_objects_shares_its_trims(run, client, store, wire):
     topics = [Topic(client, "/t", retain_seconds=None, retain_max=2) for _ in range(20)]
     run(gatherResults([topic.publish("tea") for topic in topics]))
@@ -175,6 +184,38 @@ def test_only_the_creation_of_a_direct_child_is_a_message(run, topic, store):
     store.delete("/t/old")
     offset = store.put("/t/new", "plain text")
     assert receive(run, subscription, 1) == [Message(offset, "plain text")]
+
+
+@pytest.mark.parametrize(
+    "value", ["[]", '{"text": "a"}', '{"id": "a", "text": 1}', "[" * 100_000], ids=len
+)
+def test_value_in_another_format_is_delivered_as_plain_text(run, topic, store, value):
+    offset = store.put("/t/a", value)
+    assert receive(run, topic.subscribe(after=0), 1) == [Message(offset, value)]
+
+
+def test_subscription_repeats_a_start_that_failed_in_the_background(
+    run, topic, publish, wire
+):
+    wire.plan("deny")
+    run((subscription := topic.subscribe()).start())
+    messages = publish("a")
+    assert receive(run, subscription, 1) == messages
+
+
+@pytest.mark.parametrize(("seconds", "expected"), [(89, False), (91, True)])
+def test_missed_messages_allow_for_a_clock_skew_of_a_tenth(seconds, expected):
+    may_have_dropped = Retention(100, None).may_have_dropped_unread_messages
+    assert may_have_dropped([], position=1, unseen_seconds=seconds) is expected
+
+
+@pytest.mark.parametrize(("position", "expected"), [(4, True), (5, False)])
+def test_full_topic_has_dropped_nothing_unread_while_it_has_a_message_that_was_read(
+    position, expected
+):
+    retained = [KeyValue(b"a", create_revision=5), KeyValue(b"b", create_revision=6)]
+    may_have_dropped = Retention(None, 2).may_have_dropped_unread_messages
+    assert may_have_dropped(retained, position=position, unseen_seconds=0) is expected
 
 
 def test_no_messages_are_reported_missed_within_the_retention_time(

@@ -69,8 +69,13 @@ class Wire:
         while self._late:
             self._member.result_of(self._late.pop(0)())
 
+    def resume_oldest(self):
+        """Like :meth:`resume`, but for only one request or response."""
+        self._paused.pop(0).callback(None)
+        self._member.settle()
+
     def resume(self):
-        """Send the requests that the fault ``pause`` held back."""
+        """Deliver what the faults ``pause`` and ``pause response`` held back."""
         while self._paused:
             self._paused.pop(0).callback(None)
         self._member.settle()
@@ -93,6 +98,9 @@ class Wire:
             case "pause":
                 self._paused.append(Deferred())
                 return self._paused[-1].addCallback(send)
+            case "pause response":
+                self._paused.append(resumed := Deferred())
+                return send().addCallback(lambda it: resumed.addCallback(lambda _: it))
             case "refuse":
                 return fail(ConnectError())
             case "deny":

@@ -1,5 +1,7 @@
 """Tests granting, renewing, losing and releasing a v3 lease."""
 
+import gc
+
 import pytest
 from twisted.internet.defer import CancelledError
 
@@ -180,6 +182,18 @@ def test_canceled_grant_revokes_the_lease(gateway):
     assert (gateway.methods[-1], gateway.message) == ("lease/revoke", {"ID": lease_id})
     gateway.respond()
     assert not gateway.clock.getDelayedCalls()
+
+
+def test_canceled_grant_does_not_log_that_it_cannot_revoke_the_lease(
+    gateway, logged_failures
+):
+    pending = gateway.client().lease(TTL)
+    pending.cancel()
+    with pytest.raises(CancelledError):
+        result(pending)
+    gateway.refuse(403, 7, "etcdserver: permission denied")
+    gc.collect()
+    assert logged_failures == []
 
 
 def test_rejected_grant_raises_request_rejected(gateway):
