@@ -258,6 +258,18 @@ def test_closing_the_client_waits_until_its_leader_has_cleaned_up_and_resigned(
         run(leading)
 
 
+def test_lead_returns_its_result_if_the_client_closes_during_the_release(
+    member, run, client
+):
+    finished = Deferred()
+    leading = Election(client, "/elect").lead("ann", lambda _: finished)
+    member.settle()
+    finished.callback("result")
+    assert not leading.called
+    client.close()
+    assert run(leading) == "result"
+
+
 def test_leader_that_resigns_during_its_work_campaigns_again(member, run, client):
     terms = []
 
