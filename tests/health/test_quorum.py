@@ -297,6 +297,28 @@ def test_member_whose_data_diverges_from_the_majority_is_named():
         assert "state" in problem_topics(*accusers, odd)
 
 
+def test_learners_do_not_count_toward_the_majority_that_names_a_diverged_member():
+    """A learner may have received its snapshot from the member that has diverged."""
+    found = messages_by_topic(
+        healthy_observation("m1", metrics=differs("m2", "m3")),
+        healthy_observation("m2", metrics=differs("m1", "m4")),
+        healthy_observation("m3", metrics=differs("m1", "m4")),
+        healthy_observation(
+            member=make_member("m4", learner=True), metrics=differs("m2", "m3")
+        ),
+    )
+    assert found["state"] == "the data of m1 and m4 has diverged from the majority"
+
+
+def test_voters_that_all_differ_from_each_other_are_no_majority():
+    found = messages_by_topic(
+        healthy_observation("m1", metrics=differs("m2", "m3")),
+        healthy_observation("m2", metrics=differs("m1", "m3")),
+        healthy_observation("m3", metrics=differs("m1", "m2")),
+    )
+    assert "(m1, m2, m3), and no majority agrees on which" in found["state"]
+
+
 def test_divergence_without_a_majority_names_all_differing_members():
     one, two = (
         healthy_observation("m1", metrics=differs("m2")),
