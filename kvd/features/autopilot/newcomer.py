@@ -9,17 +9,19 @@ peers can decide.
 The invariant is that a cluster bootstraps only if all of its initial members were empty
 at the same moment. In doubt, the process waits and says why:
 
-* It proposes a *bootstrap list* of member IDs and directory IDs only if every initial
-  member responds, and no peer has reported data since this process started (safety rule
-  1).
-* It writes that list to disk before it reports it, and then accepts no list with other
+* Each data directory has a random *directory ID*. The process proposes a *bootstrap
+  list* of member IDs and directory IDs only if every initial member responds, and no
+  peer has reported data since this process started (safety rule 1).
+* It writes that list to disk before it reports it, and then proposes no list with other
   members, even after a crash. It bootstraps once all members report the same list, or
   once a member that has bootstrapped lists this very directory (rule 2). A replaced
   disk has another directory ID, so it cannot pass for one that was only slow.
 * If a cluster exists, the process reports that it wants to join under a random member
-  ID, and waits for the leader to add it (rule 3). It joins neither of two clusters.
-* With ``restore-from``, only the last of the initial members restores, and only while
-  no voter may have data (rule 9). The others then join it.
+  ID, and waits for the leader to add it (rule 3). While the leaders of two clusters
+  respond, it joins neither.
+* With ``restore-from``, only the initial member with the highest name restores (``m10``
+  is higher than ``m9``), and only while no voter may have data (rule 9). The others
+  then join it.
 
 For example, ``a``, ``b`` and ``c`` are new, and ``c`` starts last. The first two wait,
 although they are a majority. Once ``c`` responds, each stores the same list, sees it in
@@ -199,6 +201,7 @@ class NewMemberStartup:
 
     async def _restore(self, survey: SurveyResult) -> str | None:
         """Stage the restore if this process should, and return None to install it."""
+        # This is not empty, because restore-from requires initial-cluster.
         names = {name for name, _ in self._config.initial_cluster}
         missing = names - {report.record.name for report in survey.configured}
         if missing:

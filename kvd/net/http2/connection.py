@@ -13,12 +13,12 @@ memory:
 * While the transport's buffer is full, output stays in the frame layer. A client can
   provoke control frames without reading them, so too many of those abort the
   connection.
-* An operation on all streams, such as dropping them, runs in time slices. The streams
-  count against the memory budget, and a lost connection against ``connections-max``,
-  until they are gone. Reconnecting thus cannot evade either limit.
-* The port keeps only one deadline for each connection. ``time_out`` infers from the
-  state whether it was for an idle connection, an incomplete frame or request body, or a
-  close.
+* Starting, timing out, draining or dropping many streams runs in time slices. The
+  streams count against the memory budget, and a lost connection against
+  ``connections-max``, until they are gone. Reconnecting thus cannot evade either limit.
+* The *port*, which is the ``HttpPort`` that accepted the connection, keeps only one
+  deadline for each connection. ``time_out`` infers from the state whether it was for an
+  idle connection, an incomplete frame or request body, or a close.
 
 A graceful shutdown must also leave the client in no doubt about which requests were
 accepted, although some may be in transit (RFC 9113 6.8). For example::
@@ -32,9 +32,9 @@ accepted, although some may be in transit (RFC 9113 6.8). For example::
     close
 
 The acknowledgment proves that the client has seen the first GOAWAY, so no more requests
-are in transit. If it does not arrive in time, the second GOAWAY is sent anyway. A
-request whose body is still incomplete then gets ``REFUSED_STREAM``, which is safe to
-retry. Streaming RPCs end with ``Unavailable``, which makes clients fail over.
+are in transit. If it does not arrive in time, the second GOAWAY is sent anyway. In both
+cases, a request whose body is still incomplete then gets ``REFUSED_STREAM``, which is
+safe to retry. Streaming RPCs end with ``Unavailable``, which makes clients fail over.
 
 See "HTTP/2 and gRPC" in ``docs/design/http.rst``, and ``docs/design/admission.rst`` for
 the scheduler and the memory budget.
@@ -341,6 +341,8 @@ class Http2Connection:
         layer = self._layer
         layer.send_goaway(final=False)
         layer.ping()
+        # The acknowledgment of a keepalive PING may end this wait early. That is safe,
+        # because the final GOAWAY tells the client which requests it can retry.
         self._pongs_awaited = layer.pongs + 1
         self._port.start_linger_timeout(self)
         self._for_each_stream(list(layer.streams.values()), _drain_stream)

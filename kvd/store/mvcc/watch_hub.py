@@ -1,5 +1,5 @@
 """
-Delivers the store's changes to synced watchers, and lets the others catch up.
+Delivers the store's changes to up-to-date watchers, and lets the others catch up.
 
 Watchers start at different revisions, and their clients read at different speeds. A
 queue for each one would let a slow client use unlimited memory. A watcher therefore has
@@ -11,13 +11,17 @@ The invariant is that a watcher receives every change from its position on, exac
 and in whole revisions, or else is notified that it was canceled. It never skips a
 change silently. Two rules keep this:
 
-* A watcher is either in the *live* group, or catching up, or paused because its client
-  is not reading. A catch-up group joins the live group only when it has reached that
-  group's position and neither is in the middle of a delivery.
+* A watcher is in one of four states. It is in the *live* group, which makes it
+  *synced*, or waits in a *backlog*, or is in that backlog's *catch-up group*, or is
+  paused because its client is not reading. The second and third are *unsynced*.
+  Backlogs are kept by *owner*, the client whose CPU time the catching up uses. A
+  catch-up group joins the live group only when it has reached that group's position and
+  neither is in the middle of a delivery.
 * A compaction does not free history that a group has yet to send. History that only a
   paused watcher needs is kept only up to a limit of size and time. While writes wait
-  for space, compacted history is kept for the live group alone. A watcher is canceled
-  if the history that it needs is gone.
+  for space, none is kept for paused watchers, and a catch-up group cancels the watchers
+  that need compacted history before its next batch. A watcher is canceled if the
+  history that it needs is gone.
 
 For example, the client of a live watcher stops reading before revision 100. The watcher
 leaves the live group, which continues without it, and a compaction to 140 follows. If
