@@ -20,13 +20,13 @@ from kvd.cli.kvctl.flags import PATH, flag, integer, option
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
 from kvd.errors import ConfigError, CorruptionError, StorageError
-from kvd.features.backup.data_dir_copy import (
+from kvd.features.backup.directory.data_dir_copy import (
     UNFINISHED,
     BackupSummary,
     ContentsReader,
     back_up,
 )
-from kvd.features.backup.rotation import NAME_FORMAT, rotate_backups
+from kvd.features.backup.directory.rotation import NAME_FORMAT, rotate_backups
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.salvage import read_intact_data
 from kvd.server.options.machine import directories_on_this_machine
@@ -156,7 +156,7 @@ def write_backup(
     """
     Write a backup and print its progress.
 
-    See :func:`kvd.features.backup.data_dir_copy.back_up`.
+    See :func:`kvd.features.backup.directory.data_dir_copy.back_up`.
 
     :raises CommandError: if no backup was made.
     """

@@ -24,9 +24,9 @@ from kvd.cli.kvctl.streams import Streams
 from kvd.config import BUMP_REVISION_MAX, Config
 from kvd.config.values import AutoOrInteger, InitialCluster
 from kvd.errors import ArchiveError, StorageError, UpgradeRequired
-from kvd.features.backup.new_cluster import NewCluster
-from kvd.features.backup.planner import LATEST, RecoveryTarget
-from kvd.features.backup.restore import create_data_dir
+from kvd.features.backup.archive.planner import LATEST, RecoveryTarget
+from kvd.features.backup.restore.load import create_data_dir
+from kvd.features.backup.restore.new_cluster import NewCluster
 from kvd.replica.storage.data_dir import StorageSettings
 
 

@@ -20,7 +20,7 @@ from kvd.base.reactor import Reactor
 from kvd.base.services import AsyncService
 from kvd.bootstrap.directories import storage_settings
 from kvd.config import Config
-from kvd.features.backup.etcd_conversion import KEPT, convert
+from kvd.features.backup.restore.etcd_conversion import KEPT, convert
 from kvd.replica.storage.worker import Worker
 
 PROGRESS_SECONDS: Final = 5.0

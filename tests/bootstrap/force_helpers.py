@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from kvd.bootstrap.force import force_new_cluster
 from kvd.bootstrap.identity import bootstrap_log
 from kvd.config import Config
-from kvd.features.backup.data_dir_copy import back_up
+from kvd.features.backup.directory.data_dir_copy import back_up
 from kvd.raft.messages import (
     ConfigChange,
     ConfigChangeKind,

@@ -2,7 +2,7 @@
 
 from random import Random
 
-from kvd.features.backup.data_dir_copy import create_data_dir_from_snapshot
+from kvd.features.backup.directory.data_dir_copy import create_data_dir_from_snapshot
 from kvd.raft.messages import SnapshotMeta
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.testing import InMemoryCluster

@@ -4,9 +4,9 @@ from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.protocol import Protocol
 
 from kvd.bootstrap.high_water import HighWaterMark
-from kvd.features.backup.new_cluster import NewCluster
-from kvd.features.backup.replay import ReplayedState
-from kvd.features.backup.restore import LoadedBackup, create_data_dir
+from kvd.features.backup.archive.replay import ReplayedState
+from kvd.features.backup.restore.load import LoadedBackup, create_data_dir
+from kvd.features.backup.restore.new_cluster import NewCluster
 from kvd.replica.storage.data_dir import StorageSettings
 from tests.bootstrap.growing_cluster import GrowingCluster, listed, wipe
 

@@ -5,7 +5,7 @@ from itertools import permutations
 
 import pytest
 
-from kvd.features.backup.replay import ReplayedState
+from kvd.features.backup.archive.replay import ReplayedState
 from kvd.store.membership.history import History
 from tests.bootstrap.growing_cluster import listed
 from tests.bootstrap.restored_cluster import RestoredCluster

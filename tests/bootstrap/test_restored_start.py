@@ -7,9 +7,9 @@ from kvd.bootstrap.force import read_membership
 from kvd.bootstrap.high_water import HighWaterMark
 from kvd.bootstrap.restored import save_own_bump
 from kvd.config import Config
-from kvd.features.backup.new_cluster import NewCluster
-from kvd.features.backup.replay import ReplayedState
-from kvd.features.backup.restore import LoadedBackup, create_data_dir
+from kvd.features.backup.archive.replay import ReplayedState
+from kvd.features.backup.restore.load import LoadedBackup, create_data_dir
+from kvd.features.backup.restore.new_cluster import NewCluster
 from kvd.replica.storage.open import OpenedStorage
 from kvd.store.membership.feature_level import NEWEST
 from kvd.testing import InMemoryMember

@@ -52,29 +52,38 @@ WORST = {
     "kvd.net.client_core._BASIC_CHALLENGE": [
         option(unit, "!") for unit in (" ", ", ", ",basi")
     ],
-    "kvd.features.backup.encryption._KEY": [fill("a")],
-    "kvd.features.backup.encryption._DIRECTORY": [fill("1"), fill("-", "!", "1")],
-    "kvd.features.backup.restore._HEADER": [fill("1", begin="kvd-backup 1 ")],
-    "kvd.features.backup.stores._URL": [
+    "kvd.features.backup.archive.encryption._KEY": [fill("a")],
+    "kvd.features.backup.archive.encryption._DIRECTORY": [
+        fill("1"),
+        fill("-", "!", "1"),
+    ],
+    "kvd.features.backup.restore.load._HEADER": [fill("1", begin="kvd-backup 1 ")],
+    "kvd.features.backup.archive.stores._URL": [
         option("/a", "?"),
         b"s3://" + option("a/", "?"),
     ],
     "kvd.cli.restore._HOST_NAME": [fill("1", begin="http://")],
-    "kvd.features.backup.stores._CLIENT_ERROR": [fill("status code: 429")],
-    "kvd.features.backup.stores._ERROR_BODY": [fill("a")],
-    "kvd.features.backup.stores._ERROR_CODE": [fill("a", begin="<Code>")],
-    "kvd.features.backup.timelines._LINK": [
+    "kvd.features.backup.archive.stores._CLIENT_ERROR": [fill("status code: 429")],
+    "kvd.features.backup.archive.stores._ERROR_BODY": [fill("a")],
+    "kvd.features.backup.archive.stores._ERROR_CODE": [fill("a", begin="<Code>")],
+    "kvd.features.backup.archive.timelines._LINK": [
         fill("1"),
         fill("a", begin="1-" * 7 + "1."),
     ],
-    "kvd.features.backup.timelines._MANIFEST": [fill("a", begin="kvd-base 2 1 ")],
-    "kvd.features.backup.claims._NAME": [fill("a", begin="0001.00000001.a-" * 2)],
-    "kvd.features.backup.timelines._TIMELINE": [fill("a", begin="0001-0000000000001-")],
-    "kvd.features.backup.timelines._OLD_TIMELINE": [
+    "kvd.features.backup.archive.timelines._MANIFEST": [
+        fill("a", begin="kvd-base 2 1 ")
+    ],
+    "kvd.features.backup.archive.claims._NAME": [
+        fill("a", begin="0001.00000001.a-" * 2)
+    ],
+    "kvd.features.backup.archive.timelines._TIMELINE": [
+        fill("a", begin="0001-0000000000001-")
+    ],
+    "kvd.features.backup.archive.timelines._OLD_TIMELINE": [
         fill("a", begin="20260101T000000Z-")
     ],
     "kvd.server.options.load._SERVICE_LINK": [option("A_SERVICE_PORT_")],
-    "kvd.features.backup.rotation._TIMESTAMP_NAME": [fill("0")],
+    "kvd.features.backup.directory.rotation._TIMESTAMP_NAME": [fill("0")],
     "kvd.net.client_core._LOOPBACK_HOST": [option("127.", "!"), option("0.", "!")],
     "kvd.net.client_core._URL_PATTERN": [option("a", "#"), option("/a", "#")],
     "kvd.bootstrap.discovery.registry._DIGITS": [fill("0")],

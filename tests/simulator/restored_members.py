@@ -7,9 +7,9 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from kvd.bootstrap.high_water import HighWaterMark
-from kvd.features.backup.new_cluster import NewCluster
-from kvd.features.backup.replay import ReplayedState
-from kvd.features.backup.restore import LoadedBackup, create_data_dir
+from kvd.features.backup.archive.replay import ReplayedState
+from kvd.features.backup.restore.load import LoadedBackup, create_data_dir
+from kvd.features.backup.restore.new_cluster import NewCluster
 from kvd.replica.apply.applier import Applier
 from kvd.replica.storage.contents import read_contents
 from kvd.replica.storage.data_dir import StorageSettings

@@ -20,13 +20,13 @@ from kvd.base.reactor import Reactor
 from kvd.bootstrap.directories import storage_settings
 from kvd.config import Config
 from kvd.errors import ArchiveError, StorageError, Unavailable, UpgradeRequired
-from kvd.features.backup.encryption import EncryptingStore, load_key
-from kvd.features.backup.planner import LATEST, Catalog
-from kvd.features.backup.restore import Source, create_data_dir, load_backup
-from kvd.features.backup.schedule import HEARTBEAT_SECONDS
-from kvd.features.backup.stores import DirectoryStore, ObjectStore, open_store
-from kvd.features.backup.timelines import archive_exists
-from kvd.features.backup.uploader import Uploader
+from kvd.features.backup.archive.encryption import EncryptingStore, load_key
+from kvd.features.backup.archive.planner import LATEST, Catalog
+from kvd.features.backup.archive.schedule import HEARTBEAT_SECONDS
+from kvd.features.backup.archive.stores import DirectoryStore, ObjectStore, open_store
+from kvd.features.backup.archive.timelines import archive_exists
+from kvd.features.backup.archive.uploader import Uploader
+from kvd.features.backup.restore.load import Source, create_data_dir, load_backup
 from kvd.replica.storage.data_dir import storage_error_from, take_lock
 from kvd.replica.storage.worker import ThreadWorker
 

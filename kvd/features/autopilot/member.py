@@ -8,7 +8,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from kvd.config import Config
-from kvd.features.backup.uploader import Uploader
+from kvd.features.backup.archive.uploader import Uploader
 from kvd.raft.core import Raft
 from kvd.replica.node.node import Node
 from kvd.replica.node.settings import NodeSettings

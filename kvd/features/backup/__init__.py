@@ -1,9 +1,9 @@
 """
-Backups: saved on request, or continuously to an archive in a directory or an S3 bucket.
+Backups and restores. See ``docs/design/backup.rst``.
 
-``uploader`` writes the archive when ``schedule`` says so, in the format of
-``timelines``. ``routes`` serves ``kvctl backup save``, and ``data_dir_copy`` backs up a
-data directory. ``restore`` loads every kind of backup. See ``docs/design/backup.rst``.
+There are three kinds of backup. ``archive`` backs up continuously to a directory or an
+S3 bucket, ``directory`` copies a data directory, and ``routes`` streams the file that
+``kvctl backup save`` writes. ``restore`` turns any of them into a new cluster's data.
 
 This package may import the layers below ``features``.
 """

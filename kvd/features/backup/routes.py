@@ -17,7 +17,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.errors import ArchiveError, SpoolAborted, Unavailable
-from kvd.features.backup.source import BackupSource
+from kvd.features.backup.archive.source import BackupSource
 from kvd.frontend.client_port import ClientPort
 from kvd.net.http.common_responses import plain_error
 from kvd.net.http.exchange import (
@@ -32,7 +32,7 @@ from kvd.replica.spool import Spool
 from kvd.store.state_machine import ChecksumSteps
 
 if TYPE_CHECKING:
-    from kvd.features.backup.uploader import Uploader
+    from kvd.features.backup.archive.uploader import Uploader
 
 # A backup stream takes disk space or memory, so both the number of streams and
 # their duration are limited.

@@ -112,9 +112,11 @@ def _is_usable(run_dir: str, data_dir: str, wal_dir: str) -> bool:
         if not is_unconverted(disk, data_dir):
             return disk.exists(data.identity_path)
         if disk.exists(f"{data_dir}/{DATABASE}"):
-            from kvd.features.backup import etcd_restore  # noqa: PLC0415 -- optional
+            from kvd.features.backup.restore import (  # noqa: PLC0415 -- optional
+                etcdutl_output,
+            )
 
-            etcd_restore.read_restored_cluster(disk, data)
+            etcdutl_output.read_restored_cluster(disk, data)
     except (OSError, StorageError):
         return False
     return True

@@ -31,6 +31,19 @@ NODE_MODULES = {
     "promotion": "periodic.promotion",
     "snapshots": "loop.snapshots",
 }
+# Other modules that log: the path in kvd 27.2.4, the current path and the logger name.
+MOVED_MODULES = [
+    (
+        "features.backup.ownership",
+        "features.backup.archive.ownership",
+        "replica.archive.ownership",
+    ),
+    (
+        "features.backup.uploader",
+        "features.backup.archive.uploader",
+        "replica.archive.uploader",
+    ),
+]
 # The packages that logged in kvd 1.0.
 NAMES = """
     api_v2 api_v3 bootstrap discovery grpc http http2 node operations peer ports process
@@ -107,3 +120,11 @@ def test_moved_node_module_keeps_its_logger_name_and_its_own_level(former, curre
         f"kvd.replica.node.{current}",
     ):
         assert enabled_node_loggers(option) == [f"kvd.node.{former}"], option
+
+
+@pytest.mark.parametrize(("former", "current", "name"), MOVED_MODULES)
+def test_moved_module_keeps_its_logger_name(former, current, name):
+    assert find_spec(f"kvd.{current}")
+    for option in (name, f"kvd.{name}", f"kvd.{former}", f"kvd.{current}"):
+        lines = debug_lines(option, "zap", [f"kvd.{current}", *LOGGERS])
+        assert [json.loads(line)["logger"] for line in lines] == [f"kvd.{name}"], option

@@ -9,9 +9,9 @@ from twisted.internet.task import Clock
 
 from kvd.config import Config
 from kvd.features.autopilot import archives
-from kvd.features.backup.schedule import HEARTBEAT_SECONDS
+from kvd.features.backup.archive.schedule import HEARTBEAT_SECONDS
+from tests.features.backup.archive.planner_helpers import add_timeline, at
 from tests.features.backup.conftest import MemoryStore, latency, start, store
-from tests.features.backup.planner_helpers import add_timeline, at
 from tests.support.fsyncs import record_fsyncs
 
 __all__ = ["latency", "start", "store"]  # fixtures
@@ -75,7 +75,7 @@ def restarted(tmp_path, monkeypatch, start, store):
     worker = SimpleNamespace(call=maybeDeferred, stop=lambda: None)
     monkeypatch.setattr(archives, "ThreadWorker", lambda *_, **__: worker)
     monkeypatch.setattr(archives, "open_store", lambda _: store)
-    monkeypatch.setattr("kvd.features.backup.restore.open_store", lambda _: store)
+    monkeypatch.setattr("kvd.features.backup.restore.load.open_store", lambda _: store)
     key_file = tmp_path / "key"
     key_file.write_text("ab" * 32)
     live = start(backup_key_file=str(key_file))

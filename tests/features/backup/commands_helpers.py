@@ -9,7 +9,7 @@ from kvd.cli.kvctl import program
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.commands import backup
 from kvd.cli.kvctl.streams import Streams
-from kvd.features.backup import retries
+from kvd.features.backup.archive import retries
 
 URL = "file:///archive"
 
@@ -38,7 +38,7 @@ def live(start, store, monkeypatch):
         return SimpleNamespace(status=200, lines=iter(lines))
 
     monkeypatch.setattr(Context, "connect", lambda *_, **__: SimpleNamespace(send=send))
-    monkeypatch.setattr("kvd.features.backup.restore.open_store", lambda _: store)
+    monkeypatch.setattr("kvd.features.backup.restore.load.open_store", lambda _: store)
     monkeypatch.setattr(
         backup, "time", SimpleNamespace(sleep=live.advance, monotonic=lambda: 0)
     )

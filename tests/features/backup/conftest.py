@@ -8,9 +8,9 @@ from twisted.internet.task import deferLater
 
 from kvd.config import Config
 from kvd.errors import ArchiveCorrupt, ArchiveUnreachable
-from kvd.features.backup import timelines
-from kvd.features.backup.planner import LATEST
-from kvd.features.backup.replay import restore
+from kvd.features.backup.archive import timelines
+from kvd.features.backup.archive.planner import LATEST
+from kvd.features.backup.archive.replay import restore
 from kvd.server import components
 from kvd.store.state_machine import run_to_completion
 from kvd.testing import InMemoryCluster
@@ -121,7 +121,9 @@ def start(monkeypatch, store, latency):
             self.stop = lambda: succeed(None)
 
     monkeypatch.setattr(components, "ThreadWorker", Worker)
-    monkeypatch.setattr("kvd.features.backup.stores.open_store", lambda _: store)
+    monkeypatch.setattr(
+        "kvd.features.backup.archive.stores.open_store", lambda _: store
+    )
 
     def start(members=1, *, seed=0, **options):
         config = partial(Config, **{"backup_url": "file:///unused", **options})

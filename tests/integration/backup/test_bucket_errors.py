@@ -9,8 +9,8 @@ from itertools import chain, cycle, repeat
 import pytest
 
 from kvd.errors import ArchiveCorrupt, ArchiveError, ArchiveUnreachable
-from kvd.features.backup import stores
-from kvd.features.backup.stores import open_store
+from kvd.features.backup.archive import stores
+from kvd.features.backup.archive.stores import open_store
 from tests.net.tls.helpers import Certificates
 
 

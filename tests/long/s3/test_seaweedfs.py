@@ -15,8 +15,8 @@ import pytest
 
 from kvd.client.v3 import Client, Relisted, prefix
 from kvd.errors import ArchiveError
-from kvd.features.backup.stores import open_store
-from tests.features.backup.stores_helpers import check_store_contract
+from kvd.features.backup.archive.stores import open_store
+from tests.features.backup.archive.stores_helpers import check_store_contract
 from tests.long.s3.seaweedfs import BUCKET, KEY_ID, SECRET, run_seaweedfs
 from tests.support.polling import until
 from tests.support.reactor_thread import react

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvd.errors import StorageError
-from kvd.features.backup.data_dir_copy import back_up
+from kvd.features.backup.directory.data_dir_copy import back_up
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
 from tests.replica.storage.fakes import FakeDisk, StorageFixture, entries, state
 

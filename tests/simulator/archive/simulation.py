@@ -15,10 +15,17 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from kvd.errors import ArchiveError
-from kvd.features.backup import claims, ownership, replay, schedule, timelines, uploader
-from kvd.features.backup.encryption import BackupKey
-from kvd.features.backup.planner import LATEST, RecoveryTarget
-from kvd.features.backup.retries import RetryingStore
+from kvd.features.backup.archive import (
+    claims,
+    ownership,
+    replay,
+    schedule,
+    timelines,
+    uploader,
+)
+from kvd.features.backup.archive.encryption import BackupKey
+from kvd.features.backup.archive.planner import LATEST, RecoveryTarget
+from kvd.features.backup.archive.retries import RetryingStore
 from kvd.replica.apply import revision_bump
 from kvd.store.protobuf import messages
 from kvd.store.v2.commands import Command, Op, encode_command

@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from kvd.errors import ArchiveCorrupt, ArchiveUnreachable
-from kvd.features.backup import ownership, planner, retries, timelines, uploader
+from kvd.features.backup.archive import ownership, planner, retries, timelines, uploader
 from tests.simulator.archive.simulation import simulate
 from tests.simulator.scenarios.mutants_helpers import SEEDS_MAX
 

@@ -26,18 +26,12 @@ from kvd.cli.kvctl.connection.transport import ClientRequest, EndpointResponse
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.progress import progress_bar
 from kvd.errors import ArchiveError, ArchiveUnreachable, StorageError, UpgradeRequired
-from kvd.features.backup.encryption import load_key
-from kvd.features.backup.planner import LATEST, Catalog, RecoveryTarget
-from kvd.features.backup.replay import Progress, Restored, restore
-from kvd.features.backup.restore import (
-    LoadedBackup,
-    Source,
-    encode_saved_backup,
-    load_backup,
-)
-from kvd.features.backup.retries import RetryingStore
-from kvd.features.backup.stores import ObjectStore
-from kvd.features.backup.timelines import (
+from kvd.features.backup.archive.encryption import load_key
+from kvd.features.backup.archive.planner import LATEST, Catalog, RecoveryTarget
+from kvd.features.backup.archive.replay import Progress, Restored, restore
+from kvd.features.backup.archive.retries import RetryingStore
+from kvd.features.backup.archive.stores import ObjectStore
+from kvd.features.backup.archive.timelines import (
     OBJECT_BYTES,
     BackupTimeline,
     RestorePoint,
@@ -45,6 +39,12 @@ from kvd.features.backup.timelines import (
     read_timelines,
     save_snapshot,
     timeline_names,
+)
+from kvd.features.backup.restore.load import (
+    LoadedBackup,
+    Source,
+    encode_saved_backup,
+    load_backup,
 )
 from kvd.replica.apply.sections import SectionReader
 from kvd.store.state_machine import run_to_completion

@@ -1,0 +1,293 @@
+"""
+Loads a backup of any format, and turns it into the data directory of a new cluster.
+
+See ``docs/design/backup.rst``. All functions block.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from functools import partial
+from itertools import chain
+from typing import BinaryIO, Final
+from zlib import crc32
+
+import attrs
+
+from kvd.base.disk import Disk, RealDisk
+from kvd.bootstrap.high_water import HighWaterMark
+from kvd.errors import ArchiveError, StorageError
+from kvd.features.backup.archive.encryption import (
+    BLOCK_BYTES,
+    BackupKey,
+    EncryptingStore,
+    check_key,
+    read_key_id,
+)
+from kvd.features.backup.archive.planner import LATEST, RecoveryTarget
+from kvd.features.backup.archive.replay import (
+    Progress,
+    ReplayedState,
+    restore,
+    with_progress,
+)
+from kvd.features.backup.archive.retries import RetryingStore
+from kvd.features.backup.archive.stores import open_store
+from kvd.features.backup.archive.timelines import archive_exists, format_time
+from kvd.features.backup.directory.data_dir_copy import create_data_dir_from_snapshot
+from kvd.features.backup.directory.origin import Origin, describe_origin, read_origin
+from kvd.features.backup.restore.etcd_snapshot import load_etcd_snapshot
+from kvd.features.backup.restore.new_cluster import (
+    NewCluster,
+    raise_to_shared_ceiling,
+    replace_members,
+)
+from kvd.raft.messages import Configuration, SnapshotMeta
+from kvd.replica.storage.contents import DataDirContents, read_contents
+from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
+from kvd.store.membership.history import History
+from kvd.store.mvcc.intervals import EVERYTHING
+from kvd.store.state_machine import run_to_completion
+
+_SAVED: Final = b"kvd-backup "
+_HEADER: Final = re.compile(rb"kvd-backup 1 (\d{1,20}) \w{8}\n")
+_ENTRIES_PER_CLEANUP: Final = 1000
+
+
+@attrs.frozen
+class Source:
+    """
+    A backup, and how to read it.
+
+    :ivar location: the URL or directory of an archive, a file from ``kvctl backup
+        save``, a directory from ``kvd backup``, a data directory, or an etcd snapshot.
+    :ivar key: required for an encrypted backup, and rejected for any other.
+    :ivar target: the point to restore from an archive.
+    :ivar timeline: the only timeline of an archive to consider, or empty for all.
+    :ivar wal_dir: the separate WAL directory of a backup directory, if it has one.
+    :ivar skip_checksum: accept an etcd snapshot whose checksum is missing or wrong.
+    :ivar notify: called from any thread with a line, while an archive is being retried.
+    """
+
+    location: str
+    key: BackupKey | None = None
+    target: RecoveryTarget = LATEST
+    timeline: str = ""
+    wal_dir: str = ""
+    skip_checksum: bool = False
+    notify: Callable[[str], object] = lambda _: None
+
+    def open_archive(self) -> RetryingStore | None:
+        """
+        Return the archive at this location, or None for another kind of backup.
+
+        :raises ArchiveError: the URL is invalid, or the directory holds no backup.
+        """
+        path = self.location
+        if "://" in path:
+            return self._open(path)
+        # A directory that cannot be searched gets its error from the data's reader.
+        is_searchable = os.path.isdir(path) and os.access(path, os.X_OK)
+        if not is_searchable or os.path.exists(f"{path}/member"):
+            return None
+        store = self._open(f"file://{os.path.abspath(path)}/")
+        if not archive_exists(store):
+            raise ArchiveError(
+                f"{path} is not a backup or an archive; if it holds several backups, "
+                "name one of them"
+            )
+        return store
+
+    def _open(self, url: str) -> RetryingStore:
+        return RetryingStore(EncryptingStore(open_store(url), self.key), self.notify)
+
+
+@attrs.frozen
+class LoadedBackup:
+    """
+    The state in a backup.
+
+    :ivar origin: says where in the cluster's history the state is from.
+    :ivar notes: warnings for the operator.
+    """
+
+    state: ReplayedState
+    mark: HighWaterMark
+    origin: str
+    notes: tuple[str, ...] = ()
+
+    def describe(self) -> str:
+        """Return a line with the origin, and one with the size of the v3 data."""
+        v3 = self.state.v3
+        return (
+            f"{self.origin}\nrevision {v3.revision}, {v3.count(EVERYTHING)} keys, "
+            f"{len(v3.lessor.leases)} leases, {len(v3.accounts.users)} users"
+        )
+
+
+def load_backup(source: Source, progress: Progress = lambda *_: None) -> LoadedBackup:
+    """
+    Detect a backup's format, and rebuild its state in memory. Nothing is written.
+
+    :raises ArchiveError: the target cannot be reached, or the key does not fit.
+    :raises StorageError: a file is unreadable, corrupt, or not a backup.
+    :raises UpgradeRequired: the backup needs a newer release.
+    """
+    if (store := source.open_archive()) is not None:
+        return _load_archive(store, source, progress)
+    if source.target != LATEST or source.timeline:
+        raise ArchiveError(
+            f"to-time, to-revision and timeline need an archive, and {source.location} "
+            "is not one"
+        )
+    if os.path.isdir(source.location):
+        check_key(source.key, "")
+        return _load_directory(source, progress)
+    try:
+        with open(source.location, "rb") as file:
+            return _load_file(file, source)
+    except OSError as error:
+        raise StorageError(error.strerror or str(error), path=source.location) from None
+    except StorageError as error:
+        raise StorageError(str(error), path=source.location) from None
+
+
+def _load_archive(
+    store: RetryingStore, source: Source, progress: Progress
+) -> LoadedBackup:
+    replay = partial(restore, store, source.target, source.timeline, progress)
+    restored = store.confirm_corruption(replay)
+    highest = restored.highest
+    mark = HighWaterMark(revision=highest.revision, time_ns=highest.time_ns)
+    origin = f"timeline {restored.timeline} to {restored.point}"
+    return LoadedBackup(restored.state, mark, origin)
+
+
+def _load_directory(source: Source, progress: Progress) -> LoadedBackup:
+    state = ReplayedState()
+    with closing(_read_directory(source)) as contents:
+        if not contents.last_index:
+            raise StorageError("this member has no data yet", path=source.location)
+        if contents.snapshot is not None:
+            state.load_snapshot(contents.snapshot_chunks())
+        for done, entry in enumerate(contents.entries):
+            state.apply(entry)
+            if not done % _ENTRIES_PER_CLEANUP:
+                state.free_memory()
+                progress(done, len(contents.entries), "replaying the log")
+    mark = HighWaterMark.from_log(contents.entries)
+    if not mark.time_ns and contents.snapshot is not None:
+        mark = HighWaterMark.from_file(contents.snapshot.path)
+    member_id = (contents.copy_marker or contents.identity).member_id
+    origin = f"the data of member {member_id:x} up to index {contents.last_index}"
+    details = describe_origin(_copied_from(source, contents), contents.entries)
+    return LoadedBackup(state, mark, ", ".join([origin, *details]), contents.notes)
+
+
+def _copied_from(source: Source, contents: DataDirContents) -> Origin:
+    if contents.copy_marker is None:  # A member may have run on a former backup.
+        return Origin()
+    disk = RealDisk()
+    return read_origin(disk, DataDir(disk, StorageSettings(data_dir=source.location)))
+
+
+def _read_directory(source: Source) -> DataDirContents:
+    settings = StorageSettings(
+        data_dir=os.path.abspath(source.location),
+        wal_dir=source.wal_dir and os.path.abspath(source.wal_dir),
+    )
+    try:
+        return run_to_completion(read_contents(RealDisk(), settings, pause=time.sleep))
+    except StorageError as error:
+        if error.path == f"{settings.data_dir}/member/wal":
+            advice = "pass a separate WAL directory with --backup-wal-dir"
+            raise StorageError(f"{error}; {advice}") from None
+        raise
+
+
+def _load_file(file: BinaryIO, source: Source) -> LoadedBackup:
+    check_key(source.key, read_key_id(file.read))
+    file.seek(0)
+    chunks = iter(partial(file.read, BLOCK_BYTES), b"")
+    if source.key is not None:
+        chunks = source.key.decrypt(file.read)
+    if not (first := next(chunks, b"")):
+        raise StorageError("the file is empty")
+    if not first.startswith(_SAVED):
+        state = load_etcd_snapshot(file, skip_checksum=source.skip_checksum)
+        mark = HighWaterMark.from_file(source.location)
+        return LoadedBackup(state, mark, "the etcd snapshot")
+    header = _HEADER.match(first)
+    if header is None or header[0] != _encode_header(time_ns := int(header[1])):
+        raise StorageError("the backup is corrupt, or from a newer kvd release")
+    state = ReplayedState()
+    state.load_snapshot(chain([first[header.end() :]], chunks))
+    origin = f"the saved backup of {format_time(time_ns)}"
+    return LoadedBackup(state, HighWaterMark(time_ns=time_ns), origin)
+
+
+def encode_saved_backup(
+    snapshot: Iterable[bytes], time_ns: int, key: BackupKey | None
+) -> Iterator[bytes]:
+    """Yield the content of a backup file, for a snapshot taken at ``time_ns``."""
+    chunks = chain([_encode_header(time_ns)], snapshot)
+    return chunks if key is None else key.encrypt(chunks)
+
+
+def _encode_header(time_ns: int) -> bytes:
+    fields = b"%b1 %d" % (_SAVED, time_ns)
+    return b"%b %08x\n" % (fields, crc32(fields))
+
+
+def create_data_dir(
+    backup: LoadedBackup,
+    settings: StorageSettings,
+    bump_revision: int | None = None,
+    cluster: NewCluster | None = None,
+    *,
+    disk: Disk | None = None,
+    random_bytes: Callable[[int], bytes] = secrets.token_bytes,
+    progress: Progress = lambda *_: None,
+) -> None:
+    """
+    Write a data directory whose first start makes it a member of a new cluster.
+
+    :param settings: absolute paths of new or empty directories that can be renamed.
+    :param bump_revision: the revisions to skip, or None to derive them from the age.
+    :param cluster: if it has several members, they replace those of ``backup.state``.
+        Otherwise, the first start makes this member the only one.
+    :raises StorageError: a directory is not empty or not writable. No files remain.
+    """
+    # The new cluster's ID is a digest of the state. Copies of the same data may know
+    # different marks, and the old cluster's marks mean nothing to the new one.
+    backup.state.cluster.history = History()
+    raise_to_shared_ceiling(backup.state.cluster)
+    if cluster is not None and cluster.has_peers:
+        identity = replace_members(backup.state, cluster, progress)
+    else:
+        identity = Identity(_random_id(), _random_id())
+    applier, members = backup.state.applier, backup.state.cluster.members()
+    configuration = Configuration(
+        voters=frozenset(it.member_id for it in members if not it.learner),
+        learners=frozenset(it.member_id for it in members if it.learner),
+    )
+    mark = attrs.evolve(backup.mark, increment=bump_revision)
+    create_data_dir_from_snapshot(
+        disk or RealDisk(),
+        settings,
+        meta=SnapshotMeta(applier.applied_index, 1, configuration),
+        chunks=with_progress(applier.snapshot(), progress, "writing the snapshot"),
+        entries=[mark.as_entry(index=applier.applied_index + 1, term=1)],
+        identity=identity,
+        random_bytes=random_bytes,
+        has_peers=cluster is not None and cluster.has_peers,
+    )
+
+
+def _random_id() -> int:
+    return 1 + secrets.randbelow(1 << 63)
