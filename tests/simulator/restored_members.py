@@ -6,7 +6,7 @@ from contextlib import closing
 from random import Random
 from typing import TYPE_CHECKING
 
-from kvd.bootstrap.high_water import HighWaterMark
+from kvd.bootstrap.disaster_recovery.high_water import HighWaterMark
 from kvd.features.backup.archive.replay import ReplayedState
 from kvd.features.backup.restore.load import LoadedBackup, create_data_dir
 from kvd.features.backup.restore.new_cluster import NewCluster

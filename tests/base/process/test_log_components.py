@@ -43,6 +43,12 @@ MOVED_MODULES = [
         "features.backup.archive.uploader",
         "replica.archive.uploader",
     ),
+    ("bootstrap.force", "bootstrap.disaster_recovery.force", "bootstrap.force"),
+    (
+        "bootstrap.restored",
+        "bootstrap.disaster_recovery.restored",
+        "bootstrap.restored",
+    ),
 ]
 # The packages that logged in kvd 1.0.
 NAMES = """

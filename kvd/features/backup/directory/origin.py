@@ -15,7 +15,7 @@ import attrs
 from kvd.base.atomic_file import replace_file
 from kvd.base.disk import Disk
 from kvd.base.gocompat.strings import printable
-from kvd.bootstrap.high_water import first_request
+from kvd.bootstrap.disaster_recovery.high_water import first_request
 from kvd.features.backup.archive.timelines import format_time
 from kvd.raft.messages import Entry
 from kvd.replica.apply.request import NO_REQUEST

@@ -28,7 +28,7 @@ from kvd.base.atomic_file import atomic_writer
 from kvd.base.disk import Disk
 from kvd.base.process.allocator import malloc_trim
 from kvd.bootstrap.directories import storage_settings
-from kvd.bootstrap.high_water import HighWaterMark
+from kvd.bootstrap.disaster_recovery.high_water import HighWaterMark
 from kvd.config import Config
 from kvd.errors import ConfigError, StorageError
 from kvd.features.backup.archive.replay import Progress

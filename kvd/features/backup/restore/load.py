@@ -20,7 +20,7 @@ from zlib import crc32
 import attrs
 
 from kvd.base.disk import Disk, RealDisk
-from kvd.bootstrap.high_water import HighWaterMark
+from kvd.bootstrap.disaster_recovery.high_water import HighWaterMark
 from kvd.errors import ArchiveError, StorageError
 from kvd.features.backup.archive.encryption import (
     BLOCK_BYTES,

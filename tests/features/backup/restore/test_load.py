@@ -8,7 +8,7 @@ import pytest
 from kvd.cli import restore
 from kvd.features.backup.archive.encryption import load_key
 from kvd.features.backup.restore.load import Source, load_backup
-from tests.bootstrap.revision_bump_helpers import post, write
+from tests.bootstrap.disaster_recovery.revision_bump_helpers import post, write
 from tests.cli.restore_helpers import DATA
 from tests.features.backup.commands_helpers import URL, capture, kvctl, live
 from tests.features.backup.conftest import checksum

@@ -5,19 +5,23 @@ from itertools import permutations
 import attrs
 import pytest
 
-from kvd.bootstrap.forced_log import replay_membership
+from kvd.bootstrap.disaster_recovery.forced_log import replay_membership
 from kvd.config.values import AutoOrInteger
 from kvd.errors import ConfigError
 from kvd.server import service
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
-from tests.bootstrap.force_helpers import (
+from tests.bootstrap.disaster_recovery.force_helpers import (
     RESTORED,
     back_up_member,
     bootstrapped_storage,
     forced,
 )
-from tests.bootstrap.revision_bump_helpers import document, post, write
+from tests.bootstrap.disaster_recovery.revision_bump_helpers import (
+    document,
+    post,
+    write,
+)
 from tests.replica.apply.conftest import NOW, SECOND
 from tests.server.harness import CONFIG, GET, PUT, MemberHarness
 from tests.support.sizes import sized

@@ -7,7 +7,7 @@ import os
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.bootstrap.force import force_new_cluster
+from kvd.bootstrap.disaster_recovery.force import force_new_cluster
 from kvd.bootstrap.identity import bootstrap_log
 from kvd.config import Config
 from kvd.features.backup.directory.data_dir_copy import back_up

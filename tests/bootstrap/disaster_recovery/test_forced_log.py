@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvd.bootstrap.forced_log import (
+from kvd.bootstrap.disaster_recovery.forced_log import (
     build_committed_entries,
     changes_to_single_member,
     committed_removals,

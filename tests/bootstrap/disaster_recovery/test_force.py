@@ -11,8 +11,8 @@ import attrs
 import pytest
 from twisted.internet.defer import succeed
 
-from kvd.bootstrap.force import replace_default_peer_url
-from kvd.bootstrap.forced_log import replay_membership
+from kvd.bootstrap.disaster_recovery.force import replace_default_peer_url
+from kvd.bootstrap.disaster_recovery.forced_log import replay_membership
 from kvd.bootstrap.identity import bootstrap_log
 from kvd.config import Config
 from kvd.errors import ConfigError, RejectionCode, StorageError, UpgradeRequired
@@ -47,7 +47,7 @@ from kvd.store.membership.codec import (
 from kvd.store.membership.feature_level import NEWEST, REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, derive_member_id
-from tests.bootstrap.force_helpers import (
+from tests.bootstrap.disaster_recovery.force_helpers import (
     BACKUP,
     ME,
     RESTORED,

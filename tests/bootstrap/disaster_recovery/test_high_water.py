@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from kvd.bootstrap.high_water import HighWaterMark
+from kvd.bootstrap.disaster_recovery.high_water import HighWaterMark
 from kvd.raft.messages import Entry, EntryKind
 from kvd.replica.apply.request import NO_REQUEST, EntryRequest, encode_request
 from kvd.store.membership.feature_level import REVISION_BUMP

@@ -8,14 +8,14 @@ import attrs
 from twisted.logger import Logger
 
 from kvd.bootstrap.directories import storage_settings
-from kvd.bootstrap.forced_log import (
+from kvd.bootstrap.disaster_recovery.forced_log import (
     build_committed_entries,
     changes_to_single_member,
     replay_membership,
     restore_membership,
     revision_bump_requests,
 )
-from kvd.bootstrap.high_water import HighWaterMark, first_request
+from kvd.bootstrap.disaster_recovery.high_water import HighWaterMark, first_request
 from kvd.bootstrap.identity import InitialLog
 from kvd.config import Config
 from kvd.errors import ConfigError, StorageError

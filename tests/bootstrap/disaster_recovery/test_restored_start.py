@@ -3,9 +3,9 @@
 import pytest
 from twisted.internet.defer import Deferred
 
-from kvd.bootstrap.force import read_membership
-from kvd.bootstrap.high_water import HighWaterMark
-from kvd.bootstrap.restored import save_own_bump
+from kvd.bootstrap.disaster_recovery.force import read_membership
+from kvd.bootstrap.disaster_recovery.high_water import HighWaterMark
+from kvd.bootstrap.disaster_recovery.restored import save_own_bump
 from kvd.config import Config
 from kvd.features.backup.archive.replay import ReplayedState
 from kvd.features.backup.restore.load import LoadedBackup, create_data_dir
@@ -13,7 +13,7 @@ from kvd.features.backup.restore.new_cluster import NewCluster
 from kvd.replica.storage.open import OpenedStorage
 from kvd.store.membership.feature_level import NEWEST
 from kvd.testing import InMemoryMember
-from tests.bootstrap.force_helpers import forced
+from tests.bootstrap.disaster_recovery.force_helpers import forced
 from tests.replica.apply.conftest import NOW
 from tests.replica.storage.fakes import DATA_DIR, StorageFixture
 

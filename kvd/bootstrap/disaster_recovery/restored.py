@@ -18,7 +18,11 @@ from twisted.logger import Logger
 
 from kvd.base.completion import gather
 from kvd.bootstrap.agreement import LOG_INTERVAL_SECONDS, BootstrapAgreement
-from kvd.bootstrap.force import log_revision_bump, needs_bump, read_high_water_mark
+from kvd.bootstrap.disaster_recovery.force import (
+    log_revision_bump,
+    needs_bump,
+    read_high_water_mark,
+)
 from kvd.bootstrap.identity import InitialLog
 from kvd.config import Config
 from kvd.errors import DataLost, PeerError

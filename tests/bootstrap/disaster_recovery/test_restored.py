@@ -7,8 +7,8 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from kvd.errors import ConfigError, DataLost, ExpectedByPeer
+from tests.bootstrap.disaster_recovery.restored_cluster import RestoredCluster
 from tests.bootstrap.growing_cluster import listed
-from tests.bootstrap.restored_cluster import RestoredCluster
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.protocol import Protocol
 
-from kvd.bootstrap.high_water import HighWaterMark
+from kvd.bootstrap.disaster_recovery.high_water import HighWaterMark
 from kvd.features.backup.archive.replay import ReplayedState
 from kvd.features.backup.restore.load import LoadedBackup, create_data_dir
 from kvd.features.backup.restore.new_cluster import NewCluster

@@ -7,8 +7,8 @@ import pytest
 
 from kvd.features.backup.archive.replay import ReplayedState
 from kvd.store.membership.history import History
+from tests.bootstrap.disaster_recovery.restored_cluster import RestoredCluster
 from tests.bootstrap.growing_cluster import listed
-from tests.bootstrap.restored_cluster import RestoredCluster
 
 YEAR_NS = 365 * 86_400 * 10**9
 
