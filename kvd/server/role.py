@@ -22,7 +22,7 @@ from kvd.base.disk import Disk, RealDisk
 from kvd.base.process.exit_status import ExitStatus
 from kvd.base.process.host import Process
 from kvd.base.reactor import Reactor
-from kvd.bootstrap.discover import InitialMemberDiscovery
+from kvd.bootstrap.discovery.initial_members import InitialMemberDiscovery
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.server.service import KvdService

@@ -1,5 +1,7 @@
 """
 Finds the initial members through a discovery service or DNS SRV records.
 
-This package may import the layers below ``bootstrap``.
+``initial_members`` is the entry point, which chooses between ``token`` and ``srv``.
+
+This package may import ``identity`` and the layers below ``bootstrap``.
 """

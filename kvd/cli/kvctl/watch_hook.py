@@ -6,10 +6,10 @@ import subprocess
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar
 
-from kvd.base.process_tree import with_inherited_locale
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.connection.transport import error_text
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.process_tree import with_inherited_locale
 
 Out = TypeVar("Out")
 

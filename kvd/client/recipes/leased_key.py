@@ -10,10 +10,10 @@ from typing import Any, TypeVar
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.base.deferreds import run_shielded
 from kvd.client import v3
 from kvd.client.core.local_queue import LocalQueue, Waiter
 from kvd.client.core.renewal import KeyRenewal, TtlSettings
+from kvd.client.deferreds import run_shielded
 from kvd.client.errors import ClientError, NoResponse, RequestRejected, Unacknowledged
 from kvd.client.recipes.keys import require_v3_client
 from kvd.client.retries import is_no_response_error

@@ -23,8 +23,8 @@ from twisted.web.client import (
     ResponseFailed,
 )
 
-from kvd.base.deferreds import Waiters
 from kvd.client.core.ownership import Held
+from kvd.client.deferreds import Waiters
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -34,7 +34,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 
 from kvd.base.atomic_file import replace_file
 from kvd.base.disk import RealDisk
-from kvd.net.certificate_names import certificate_hosts, read_common_name
+from kvd.net.tls.certificate_names import certificate_hosts, read_common_name
 from kvd.net.tls.certificates import (
     BOTH,
     CLIENT,

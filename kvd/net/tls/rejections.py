@@ -10,7 +10,7 @@ from cryptography import x509
 from OpenSSL import SSL, crypto
 
 from kvd.base.gocompat.urls import normalize_ip
-from kvd.net.certificate_names import (
+from kvd.net.tls.certificate_names import (
     PARSE_ERRORS,
     NameKey,
     display_name,

@@ -49,6 +49,7 @@ MOVED_MODULES = [
         "bootstrap.disaster_recovery.restored",
         "bootstrap.restored",
     ),
+    ("bootstrap.discover", "bootstrap.discovery.initial_members", "bootstrap.discover"),
 ]
 # The packages that logged in kvd 1.0.
 NAMES = """

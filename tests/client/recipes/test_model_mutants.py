@@ -12,10 +12,10 @@ import attrs
 import pytest
 from twisted.internet.defer import CancelledError, succeed
 
-from kvd.base.deferreds import with_cleanup
 from kvd.client import ClientError, v3
 from kvd.client.core import renewal
 from kvd.client.core.abandoned_keys import finish_removing
+from kvd.client.deferreds import with_cleanup
 from kvd.client.recipes import Claim, Queue, Semaphore, leased_key, lock
 from kvd.client.recipes.leased_key import LeasedKey
 from kvd.client.recipes.lock import FairLock, Group

@@ -13,7 +13,7 @@ import pytest
 from cryptography import x509
 from twisted.internet.task import Clock
 
-from kvd.net.certificate_names import certificate_hosts
+from kvd.net.tls.certificate_names import certificate_hosts
 from kvd.net.tls.certificates import make_ca
 from kvd.net.tls.generate import generate
 from kvd.net.tls.port import TlsPort

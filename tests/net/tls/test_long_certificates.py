@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from OpenSSL import SSL, crypto
 
-from kvd.net.certificate_names import display_name, normalize_name
+from kvd.net.tls.certificate_names import display_name, normalize_name
 from kvd.net.tls.rejections import VerifiedConnection
 from kvd.net.tls.trust import Trust
 from tests.net.tls.helpers import NOW

@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives import serialization
 
 from kvd.base.process.key_files import FILE_BYTES_MAX, read_key_file
 from kvd.errors import ConfigError
-from kvd.net.certificate_names import display_name
 from kvd.net.certificate_validity import is_due_for_renewal
+from kvd.net.tls.certificate_names import display_name
 from kvd.net.tls.certificates import CLIENT, revoke
 from kvd.net.tls.contexts import inbound_context, outbound_context
 from kvd.net.tls.material import read_material

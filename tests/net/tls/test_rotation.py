@@ -9,8 +9,8 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
-from kvd.net.certificate_names import display_name
 from kvd.net.tls import rotation
+from kvd.net.tls.certificate_names import display_name
 from kvd.net.tls.certificates import revoke
 from kvd.net.tls.rotation import CertificateReloader
 from kvd.net.tls.settings import TlsSettings

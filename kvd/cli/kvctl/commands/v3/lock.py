@@ -16,7 +16,6 @@ from contextlib import ExitStack, contextmanager
 from typing import Final, NoReturn
 
 from kvd.base.gocompat.strings import printable
-from kvd.base.process_tree import STOP_SIGNALS, ProcessTree, start_process_tree
 from kvd.cli.kvctl.apis.endpoints import tls_files
 from kvd.cli.kvctl.apis.gateway import as_bytes, connect_gateway, prefix_range_end
 from kvd.cli.kvctl.command import Context
@@ -28,6 +27,7 @@ from kvd.cli.kvctl.connection.library import (
 )
 from kvd.cli.kvctl.connection.transport import error_text
 from kvd.cli.kvctl.errors import BAD_ARGUMENTS, CommandError
+from kvd.cli.kvctl.process_tree import STOP_SIGNALS, ProcessTree, start_process_tree
 from kvd.client import ClientError, Limits, LockLost
 from kvd.client.sync import Client, Held
 

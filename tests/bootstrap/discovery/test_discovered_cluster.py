@@ -8,7 +8,7 @@ import attrs
 import pytest
 from twisted.internet.task import Clock
 
-from kvd.bootstrap.discover import InitialMemberDiscovery
+from kvd.bootstrap.discovery.initial_members import InitialMemberDiscovery
 from kvd.bootstrap.discovery.srv import SrvTarget
 from tests.bootstrap.discovery.fake_dns import HTTP, FakeDns
 from tests.bootstrap.discovery.service import URL, FakeDiscoveryService

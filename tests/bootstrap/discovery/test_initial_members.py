@@ -8,14 +8,14 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock
 
-from kvd.bootstrap.discover import (
-    InitialMemberDiscovery,
-    describe_discovery_failure,
-)
 from kvd.bootstrap.discovery.failures import (
     AlreadyRegistered,
     DiscoveryFailed,
     DuplicateName,
+)
+from kvd.bootstrap.discovery.initial_members import (
+    InitialMemberDiscovery,
+    describe_discovery_failure,
 )
 from kvd.bootstrap.identity import (
     initial_member_identity,

@@ -11,7 +11,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.x509.oid import NameOID
 from service_identity.hazmat import DNS_ID, DNSPattern, IPAddress_ID, IPAddressPattern
 
-from kvd.net.certificate_extensions import find_extension
+from kvd.net.tls.certificate_extensions import find_extension
 
 # What the cryptography package raises for a malformed certificate or CRL. OpenSSL
 # accepts some malformed certificates, and cryptography parses their fields lazily, so
