@@ -12,9 +12,9 @@ from playwright.sync_api import expect
 
 from kvd.client.sync import Client
 from tests.browser.data import put_v3, write
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.support.ttls import LONG_TTL
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 
 @pytest.fixture(scope="module")

@@ -41,8 +41,8 @@ from tests.conformance.certificate_cases import (
     pem,
     usages,
 )
-from tests.net.tls.helpers import TlsSession
 from tests.support.servers import HOST, Implementation, free_ports, single_member
+from tests.unit.net.tls.helpers import TlsSession
 
 # The tests parse a certificate whose common name is too long.
 pytestmark = pytest.mark.filterwarnings("ignore:Attribute's length")

@@ -12,14 +12,11 @@ import pytest
 from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
-from tests.base.gocompat.json_struct_helpers import MISTAKES, TYPES
-from tests.base.gocompat.urls_helpers import INVALID_URLS, VALID_URLS
 from tests.conformance.conftest import SUBJECT, check
 from tests.conformance.member_side import MemberSide
 from tests.conformance.random_helpers import EXAMPLES
 from tests.conformance.rows import JsonStep, Row, names
 from tests.conformance.side_by_side import ServerPair
-from tests.frontend.v2.members_helpers import IDS
 from tests.support.polling import until
 from tests.support.servers import (
     ADVERTISED_PEER_URL,
@@ -28,6 +25,9 @@ from tests.support.servers import (
     Server,
     free_ports,
 )
+from tests.unit.base.gocompat.json_struct_helpers import MISTAKES, TYPES
+from tests.unit.base.gocompat.urls_helpers import INVALID_URLS, VALID_URLS
+from tests.unit.frontend.v2.members_helpers import IDS
 
 pytestmark = pytest.mark.oracle
 

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.cli.restore_helpers import DATA
+from tests.unit.cli.restore_helpers import DATA
 
 ETCDCTL = ("etcdctl", "snapshot", "restore")
 KVD = (sys.executable, "-m", "kvd.cli.restore")

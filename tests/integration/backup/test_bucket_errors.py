@@ -11,7 +11,7 @@ import pytest
 from kvd.errors import ArchiveCorrupt, ArchiveError, ArchiveUnreachable
 from kvd.features.backup.archive import stores
 from kvd.features.backup.archive.stores import open_store
-from tests.net.tls.helpers import Certificates
+from tests.unit.net.tls.helpers import Certificates
 
 
 class Handler(BaseHTTPRequestHandler):

@@ -153,7 +153,7 @@ EXEMPT = {
         Client.close Held.release Lease.release Registration.stop
     """,
     "at most creates the position that a repeated call would use": "Topic.durable",
-    "has no timeout, so tests/client/recipes/test_queue.py covers it": "Claim.done",
+    "has no timeout; tests/unit/client/recipes/test_queue.py covers it": "Claim.done",
 }
 """The other methods, by the reason that they have no row in ``WRITES``."""
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.integration.cluster.dynamic_cluster import DynamicCluster, is_voter
 from tests.integration.conftest import SUBJECT
 from tests.support.polling import until
 from tests.support.servers import Implementation, cluster, kill_all, start_all, try_v3
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 KEY = "a2V5"  # "key"
 NOT_SUPPORTED = "etcdserver: rpc not supported for learner"

@@ -6,11 +6,11 @@ import json
 
 import pytest
 
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.support.polling import until
 from tests.support.servers import call_v3, kill_all, start_all, try_v3
 from tests.support.tls_members import CertificateDirectory, tls_cluster
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 WARNING = "m3 leads although it has avoid-leadership"
 

@@ -18,11 +18,11 @@ from kvd.cli.kvctl.errors import ErrorResponse
 from kvd.client import aio, sync
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied
 from kvd.net.client_core import credential_headers, parse_endpoint
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.support.guarded_site import PASSWORDS, enable_auth, guarded_site
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import HOST
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 
 @pytest.fixture(scope="module")

@@ -24,16 +24,16 @@ from twisted.web.server import Site
 
 from kvd.client import TLS, aio, sync, v3
 from kvd.embedding import remote_resource, tls_endpoint
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
-from tests.embedding.mounted_helpers import http2_server
 from tests.integration.conftest import watchers
-from tests.net.tls.helpers import BOTH, Certificates
 from tests.support.guarded_site import enable_auth
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.reactor_thread import react
 from tests.support.servers import HOST, start_all
 from tests.support.tls_members import CertificateDirectory, secure_port, tls_cluster
+from tests.unit.cli.kvctl.conftest import run_kvctl
+from tests.unit.embedding.mounted_helpers import http2_server
+from tests.unit.net.tls.helpers import BOTH, Certificates
 
 pytestmark = [
     pytest.mark.usefixtures("curl_installed"),

@@ -6,7 +6,6 @@ import subprocess
 
 import pytest
 
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.integration.conftest import require
 from tests.support.polling import until
@@ -19,6 +18,7 @@ from tests.support.servers import (
     missing_tools,
     start_all,
 )
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 HAPROXY = """\
 listen members

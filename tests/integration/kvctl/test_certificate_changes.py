@@ -7,11 +7,11 @@ import sys
 
 import pytest
 
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.support.polling import until
 from tests.support.servers import call_v3, kill_all, start_all
 from tests.support.tls_members import CertificateDirectory, tls_cluster
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 
 @pytest.fixture

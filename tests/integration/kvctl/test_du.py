@@ -8,7 +8,6 @@ import pytest
 
 from kvd.cli.kvctl.commands.du.scans import PAGE_BYTES_MAX
 from kvd.cli.kvctl.commands.move import export_command
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.integration.conftest import require
 from tests.support.polling import until
 from tests.support.servers import (
@@ -19,6 +18,7 @@ from tests.support.servers import (
     single_member,
     start_all,
 )
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 MIB = 1 << 20
 

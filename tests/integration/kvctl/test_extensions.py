@@ -18,7 +18,6 @@ from unittest.mock import ANY
 
 import pytest
 
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import (
     HOST,
@@ -29,6 +28,7 @@ from tests.support.servers import (
     start_all,
 )
 from tests.support.tls_members import CertificateDirectory, secure_port, tls_cluster
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 KVCTL = [sys.executable, "-m", "kvd.cli.kvctl"]
 HEADER = (

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.integration.conftest import require
 from tests.support.servers import (
@@ -20,6 +19,7 @@ from tests.support.servers import (
     missing_tools,
     single_member,
 )
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 DEAD = f"{HOST}:1"
 

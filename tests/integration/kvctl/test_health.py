@@ -8,11 +8,11 @@ import signal
 
 import pytest
 
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.support.polling import until
 from tests.support.servers import HOST, Implementation, cluster, kill_all, start_all
 from tests.support.tls_members import CertificateDirectory, secure_port, tls_cluster
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 
 def wait_for(text, *words):

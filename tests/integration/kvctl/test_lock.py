@@ -12,10 +12,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.integration.conftest import COMMAND_SECONDS
 from tests.support.servers import Implementation, kill_all, single_member, start_all
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 # The child inherits standard output, so the pipe ends only when both have exited.
 STUBBORN = "trap 'echo terminated' TERM; (trap '' TERM; echo $ETCD_LOCK_KEY; sleep 600) & wait; wait"  # noqa: E501

@@ -117,8 +117,9 @@ def test_move_between_etcd_and_kvd_works_under_writes_while_leaders_are_killed(
     """
     The switchover of a large store must recheck only recently written keys.
 
-    ``pytest -s`` prints its duration, and ``tests/cli/kvctl/commands/move`` asserts a
-    bound in simulated time. ``make large-move`` runs this test with a large store.
+    ``pytest -s`` prints its duration, and ``tests/unit/cli/kvctl/commands/move``
+    asserts a bound in simulated time. ``make large-move`` runs this test with a large
+    store.
     """
     patience_seconds = WAIT_TIMEOUT_SECONDS * max(1, KEYS / 10_000)
     monkeypatch.setattr(polling, "WAIT_TIMEOUT_SECONDS", patience_seconds)

@@ -6,7 +6,6 @@ import subprocess
 
 import pytest
 
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.integration.conftest import require
 from tests.support.polling import until
@@ -21,6 +20,7 @@ from tests.support.servers import (
     start_all,
 )
 from tests.support.tls_members import CertificateDirectory, tls_cluster
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 DEAD = f"http://{HOST}:1"
 HAPROXY = """\

@@ -8,10 +8,10 @@ from itertools import count
 
 import pytest
 
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.support.servers import HOST, kill_all
 from tests.support.tls_members import CertificateDirectory, secure_port, tls_cluster
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 # A URL that is added twice in one second would get the ID of a removed member.
 PEER_PORTS = count(10)

@@ -17,12 +17,12 @@ import pytest
 
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import Streams
-from tests.cli.kvctl.conftest import run_kvctl
-from tests.cli.kvctl.fake_transport import Terminal
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.integration.conftest import COMMAND_SECONDS
 from tests.support.polling import until
 from tests.support.servers import Implementation, kill_all, single_member, start_all
+from tests.unit.cli.kvctl.conftest import run_kvctl
+from tests.unit.cli.kvctl.fake_transport import Terminal
 
 pytestmark = pytest.mark.usefixtures("etcdctl_installed")
 # Patterns for output that differs between runs: revisions, TTLs and etcdctl's log.

@@ -16,7 +16,6 @@ import grpc
 import pytest
 
 from kvd.store.protobuf.messages import PutRequest
-from tests.cli.kvctl.conftest import run_kvctl
 from tests.support.polling import until
 from tests.support.servers import (
     CHEAP_PASSWORDS,
@@ -26,6 +25,7 @@ from tests.support.servers import (
     kill_all,
     start_all,
 )
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 LEARNER = {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True}
 HTTP_WRITES = (

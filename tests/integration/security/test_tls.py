@@ -128,7 +128,8 @@ def test_http_and_https_can_share_one_address(files, tmp_path, make):
 
 def test_member_starts_with_k3s_etcd_configuration(files, tmp_path):
     """
-    The other configurations: tests/server/options/test_third_party_configurations.py.
+    The other configurations:
+    tests/unit/server/options/test_third_party_configurations.py.
     """
     (server,) = tls_cluster(tmp_path, files, 1)
     (port,) = free_ports(1)

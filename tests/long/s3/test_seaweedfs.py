@@ -16,11 +16,11 @@ import pytest
 from kvd.client.v3 import Client, Relisted, prefix
 from kvd.errors import ArchiveError
 from kvd.features.backup.archive.stores import open_store
-from tests.features.backup.archive.stores_helpers import check_store_contract
 from tests.long.s3.seaweedfs import BUCKET, KEY_ID, SECRET, run_seaweedfs
 from tests.support.polling import until
 from tests.support.reactor_thread import react
 from tests.support.servers import Implementation, cluster, kill_all, start_all
+from tests.unit.features.backup.archive.stores_helpers import check_store_contract
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ from kvd.store.v2.auth_codec import AuthRequest, encode_auth_request
 from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from tests.simulator.cluster import CheckedCluster
 from tests.simulator.simulated_member import Tuning
-from tests.store.v2.states import state_of
+from tests.unit.store.v2.states import state_of
 
 
 class Scenario:

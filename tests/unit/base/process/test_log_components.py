@@ -1,0 +1,137 @@
+"""The component names in the server log do not depend on the package layout."""
+
+from __future__ import annotations
+
+import io
+import json
+from importlib import import_module
+from importlib.util import find_spec
+
+import pytest
+from twisted.logger import Logger, LogPublisher
+
+from kvd.base.process.logs import COMPONENTS, Logs, Outputs
+from tests.unit.base.process.log_helpers import ImmediateWriter
+
+PACKAGES = {component: package for package, component in COMPONENTS.items()}
+PACKAGES["server"] = "kvd.server"
+LOGGERS = [f"{package}.module.Class" for package in PACKAGES.values()]
+# The node's modules that logged in kvd 27.2.0, and where they are now.
+NODE_MODULES = {
+    "catch_up": "loop.catch_up",
+    "corruption_check": "periodic.corruption_check",
+    "disk_health": "periodic.disk_health",
+    "disk_space": "requests.disk_space",
+    "driver": "loop.driver",
+    "fan_out": "loop.fan_out",
+    "housekeeping": "periodic.housekeeping",
+    "leader_requests": "requests.rpcs",
+    "membership": "peers.membership",
+    "node": "node",
+    "promotion": "periodic.promotion",
+    "snapshots": "loop.snapshots",
+}
+# Other modules that log: the path in kvd 27.2.4, the current path and the logger name.
+MOVED_MODULES = [
+    (
+        "features.backup.ownership",
+        "features.backup.archive.ownership",
+        "replica.archive.ownership",
+    ),
+    (
+        "features.backup.uploader",
+        "features.backup.archive.uploader",
+        "replica.archive.uploader",
+    ),
+    ("bootstrap.force", "bootstrap.disaster_recovery.force", "bootstrap.force"),
+    (
+        "bootstrap.restored",
+        "bootstrap.disaster_recovery.restored",
+        "bootstrap.restored",
+    ),
+    ("bootstrap.discover", "bootstrap.discovery.initial_members", "bootstrap.discover"),
+]
+# The packages that logged in kvd 1.0.
+NAMES = """
+    api_v2 api_v3 bootstrap discovery grpc http http2 node operations peer ports process
+    proxy server tls turn web
+"""
+each_name = pytest.mark.parametrize("name", NAMES.split())
+
+
+def debug_lines(option: str, form: str = "capnslog", loggers=LOGGERS) -> list[str]:
+    """
+    Log a debug message in every logger, with ``log-package-levels: option=DEBUG``.
+    """
+    output, publisher = io.StringIO(), LogPublisher()
+    Logs(
+        package_levels=[(option, "debug")],
+        form=form,
+        outputs=["stderr"],
+        available=Outputs(streams={"stderr": output}, writer=ImmediateWriter),
+        publisher=publisher,
+    ).begin()
+    for namespace in loggers:
+        Logger(namespace, observer=publisher).debug("message")
+    return output.getvalue().splitlines()
+
+
+@pytest.mark.parametrize("package", COMPONENTS)
+def test_each_log_component_name_maps_to_an_existing_package(package):
+    assert find_spec(package).origin
+
+
+@each_name
+@pytest.mark.parametrize("spelling", ["{}", "kvd.{}", "kvd.{}.module"])
+def test_package_name_from_release_1_0_still_sets_the_log_level_of_that_package(
+    name, spelling
+):
+    (line,) = debug_lines(spelling.format(name))
+    assert line.endswith(f" debug {name}: message")
+
+
+@each_name
+def test_log_level_set_by_module_path_applies_only_to_that_component(name):
+    (line,) = debug_lines(f"{PACKAGES[name]}.module")
+    assert line.endswith(f" debug {name}: message")
+
+
+@each_name
+def test_json_logs_keep_logger_names_from_version_1_0(name):
+    (line,) = debug_lines(name, form="zap")
+    assert json.loads(line)["logger"] == f"kvd.{name}.module.Class"
+
+
+def enabled_node_loggers(option: str) -> list[str]:
+    """Return the names of the node's real loggers that ``option=DEBUG`` enables."""
+    loggers = [
+        import_module(f"kvd.replica.node.{module}")._log.namespace
+        for module in NODE_MODULES.values()
+    ]
+    return [json.loads(line)["logger"] for line in debug_lines(option, "zap", loggers)]
+
+
+@pytest.mark.parametrize(
+    "option", ["node", "kvd.node", "kvd.replica.node", "etcdserver", "raft"]
+)
+def test_log_level_of_the_node_applies_to_all_of_its_subpackages(option):
+    assert enabled_node_loggers(option) == [f"kvd.node.{name}" for name in NODE_MODULES]
+
+
+@pytest.mark.parametrize(("former", "current"), NODE_MODULES.items())
+def test_moved_node_module_keeps_its_logger_name_and_its_own_level(former, current):
+    for option in (
+        f"node.{former}",
+        f"kvd.node.{former}",
+        f"kvd.replica.node.{former}",
+        f"kvd.replica.node.{current}",
+    ):
+        assert enabled_node_loggers(option) == [f"kvd.node.{former}"], option
+
+
+@pytest.mark.parametrize(("former", "current", "name"), MOVED_MODULES)
+def test_moved_module_keeps_its_logger_name(former, current, name):
+    assert find_spec(f"kvd.{current}")
+    for option in (name, f"kvd.{name}", f"kvd.{former}", f"kvd.{current}"):
+        lines = debug_lines(option, "zap", [f"kvd.{current}", *LOGGERS])
+        assert [json.loads(line)["logger"] for line in lines] == [f"kvd.{name}"], option

@@ -1,0 +1,80 @@
+"""Builds export files, and runs export and import against an in-memory member."""
+
+from __future__ import annotations
+
+import json
+import shlex
+
+from kvd.cli.kvctl.commands.move.clients import LIMITS, ClusterClients
+from kvd.cli.kvctl.commands.move.file_transfer import ClusterEnd
+from kvd.cli.kvctl.commands.move.records import EndMarker, Header, Record, encode
+from kvd.cli.kvctl.connection.transport import EndpointResponse
+from kvd.client.v2 import KeyNotFound
+from kvd.testing import InMemoryMember
+from tests.unit.cli.kvctl.fake_transport import make_context, run_command
+
+
+def v2_record(key, value=None, **others):
+    """Build a v2 record. Without a value, it is a directory."""
+    if value is None:
+        return Record(f"{key}/".encode(), b"", **others)
+    return Record(key.encode(), value, **others)
+
+
+def export_file(*records, prefix="/p", api="2", count=None):
+    end = EndMarker(len(records) if count is None else count)
+    lines = [Header(prefix=prefix, index=3, api=api), *records, end]
+    return b"".join(encode(line, api) for line in lines)
+
+
+class FileTransfers:
+    """
+    Runs commands against a member.
+
+    :ivar sent: the requests that the commands have sent.
+    :ivar on_request: called with each of these before it is sent.
+    """
+
+    def __init__(self):
+        self.member = InMemoryMember()
+        self.result_of = self.member.result_of
+        self.v2, self.v3 = self.member.client(), self.member.v3_client()
+        self.limits = LIMITS
+        self.sent = []
+        self.on_request = lambda _: None
+
+    def connect_end(self, context, _request_seconds=0):
+        def observe(_, request):
+            self.sent.append(request)
+            self.on_request(request)
+
+        v2 = self.member.client(observe=observe, limits=self.limits)
+        v3 = self.member.v3_client(observe=observe, limits=self.limits)
+        return ClusterEnd(context.cluster, ClusterClients("cluster", v2, v3, len, 5), 4)
+
+    def run(self, line, stdin=b"", other_api=None):
+        """:param other_api: the response to the count of keys in the other API."""
+        context = make_context(line, stdin=stdin)
+        if "export" in shlex.split(line):
+            context.transport.send = lambda *_: EndpointResponse(
+                "", 200, {}, json.dumps(other_api or {}).encode()
+            )
+        return run_command(context)
+
+    def put(self, key, value=None, ttl=None):
+        """Create a v2 key, or a directory if there is no value."""
+        if value is None:
+            self.result_of(self.v2.mkdir(key, ttl=ttl))
+        else:
+            self.result_of(self.v2.set(key, value, ttl=ttl))
+
+    def node(self, key):
+        try:
+            return self.result_of(self.v2.get(key)).node
+        except KeyNotFound:
+            return None
+
+    def tree(self):
+        """Return each v2 key's value, and whether it expires."""
+        nodes = self.result_of(self.v2.ls(recursive=True))
+        return {node.key: (node.value, node.ttl is not None) for node in nodes}

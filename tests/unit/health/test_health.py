@@ -1,0 +1,197 @@
+"""Tests for the one-sentence summary of a cluster's health."""
+
+import pytest
+
+from kvd.health.health import check_cluster, summarize_health
+from tests.unit.cli.kvctl.observations import (
+    healthy_observation,
+    make_member,
+    unreachable_observation,
+)
+
+FULL = {
+    "kvd_out_of_space": 1,
+    "kvd_disk_free_bytes": 61e6,
+    "kvd_disk_reserve_bytes": 64e6,
+}
+
+
+def observe(name, *, reachable=True, started=True, votes=True, **state):
+    member = make_member(name if started else "", host=name, learner=not votes)
+    build = healthy_observation if reachable else unreachable_observation
+    return build(name, member=member, **state)
+
+
+def cluster(size=3, *, silent=0, **last):
+    members = [
+        observe(f"etcd-{number}", reachable=number <= size - silent)
+        for number in range(1, size + 1)
+    ]
+    if last:
+        members[-1] = observe(f"etcd-{size}", **last)
+    return members
+
+
+@pytest.mark.parametrize(
+    ("members", "other", "expected_summary"),
+    [
+        (cluster(1), {}, "ok: The only member is healthy."),
+        (cluster(2), {}, "ok: Both members are healthy."),
+        (
+            cluster(3),
+            {},
+            "ok: All 3 members are healthy.",
+        ),
+        (
+            cluster(5),
+            {},
+            "ok: All 5 members are healthy.",
+        ),
+        (cluster(3, silent=1), {}, "warning: etcd-3 is unreachable."),
+        (cluster(5, silent=2), {}, "warning: etcd-4 and etcd-5 are unreachable."),
+        (
+            cluster(3, reachable=False, started=False),
+            {},
+            "warning: etcd-3:2 has never been started.",
+        ),
+        (
+            cluster(3, silent=2),
+            {},
+            "problem: Quorum lost: 2 of 3 members are unreachable.",
+        ),
+        (
+            cluster(2, silent=1),
+            {},
+            "problem: Quorum lost: 1 of 2 members is unreachable.",
+        ),
+        (
+            cluster(3, silent=2),
+            {"up_seconds": 1, "leaderless_seconds": 1},
+            "warning: This member has just started and is connecting to its peers.",
+        ),
+        (
+            cluster(3),
+            {"leaderless_seconds": 1},
+            "warning: A leader election is in progress.",
+        ),
+        (
+            cluster(3),
+            {"leaderless_seconds": 12},
+            "problem: Writes are failing: no leader for 12 s.",
+        ),
+        (
+            cluster(1, metrics=FULL),
+            {},
+            "problem: Out of disk space, rejecting writes: 61 MB free, 64 MB needed.",
+        ),
+        (
+            cluster(3, metrics=FULL),
+            {},
+            "warning: etcd-3 is rejecting writes: 61 MB free, 64 MB needed.",
+        ),
+        (
+            [
+                observe("etcd-1", commit=900_000, applied=900_000),
+                observe("etcd-2", commit=900_000, applied=900_000),
+                observe("etcd-3", applied=412_000),
+            ],
+            {},
+            "warning: etcd-3 is catching up: 412,000 of 900,000 entries.",
+        ),
+        (
+            [*cluster(3), observe("etcd-4", votes=False, reachable=False)],
+            {},
+            "warning: etcd-4 is unreachable.",
+        ),
+    ],
+)
+def test_health_summary_describes_each_cluster_state(members, other, expected_summary):
+    summary = summarize_health(members, **other)
+    assert f"{summary.level.value}: {summary.title}" == expected_summary
+
+
+@pytest.mark.parametrize(
+    ("members", "failure_tolerance", "advice"),
+    [
+        (
+            cluster(5, silent=1),
+            1,
+            "Writes still succeed. The cluster can tolerate 1 more failure.",
+        ),
+        (
+            cluster(5, silent=2),
+            0,
+            "Writes still succeed. Another failure would lose the quorum.",
+        ),
+        (
+            cluster(2, silent=1),
+            -1,
+            "Writes fail until you start it, then resume automatically.",
+        ),
+        (
+            cluster(3, silent=2),
+            -1,
+            "Writes fail until you start 1 of them, then resume automatically.",
+        ),
+        (
+            cluster(5, silent=4),
+            -2,
+            "Writes fail until you start 2 of them, then resume automatically.",
+        ),
+    ],
+)
+def test_advice_states_how_many_more_failures_are_tolerated(
+    members, failure_tolerance, advice
+):
+    summary = summarize_health(members)
+    assert (summary.failure_tolerance, summary.advice) == (failure_tolerance, advice)
+
+
+@pytest.mark.parametrize(
+    "state",
+    [{"reachable": False}, {"healthy": False}, {"metrics": {"kvd_save_seconds": 9}}],
+)
+def test_summary_and_quorum_check_count_the_same_voters(state):
+    members = cluster(5, **state)
+    assert summarize_health(members).failure_tolerance == 1
+    assert check_cluster(members)[0].message.endswith("are healthy; 1 more can fail")
+
+
+@pytest.mark.parametrize(
+    ("size", "advice"),
+    [
+        (1, "The cluster cannot tolerate a failure."),
+        (2, "The cluster cannot tolerate a failure."),
+        (3, "The cluster can tolerate 1 failure."),
+        (5, "The cluster can tolerate 2 failures."),
+    ],
+)
+def test_healthy_cluster_reports_its_fault_tolerance(size, advice):
+    assert summarize_health(cluster(size)).advice == advice
+
+
+def test_cluster_without_a_leader_is_an_outage_to_an_outside_observer():
+    members = [observe(name, healthy=False, leader="") for name in "ab"]
+    summary = summarize_health([*members, observe("c", reachable=False)])
+    assert (summary.level.value, summary.title) == (
+        "problem",
+        "The cluster has no leader.",
+    )
+
+
+def test_unreachable_member_does_not_hide_that_the_store_is_full():
+    members = [observe("a", store_is_full=True), *cluster(2, silent=1)]
+    assert summarize_health(members).title.startswith("The store has reached quota")
+
+
+@pytest.mark.parametrize(("lag", "level"), [(5_000, "ok"), (5_001, "warning")])
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_summary_and_findings_agree_on_when_a_member_lags(lag, level, is_stored):
+    lags = {"ab": 0, "ac": 0 if is_stored else lag}
+    members = [
+        observe("a", state="leader", commit=lag, applied=lag, lags=lags),
+        observe("b", commit=lag, applied=lag),
+        observe("c", commit=lag if is_stored else 0, applied=0),
+    ]
+    assert summarize_health(members).level.value == level
+    assert {found.level.value for found in check_cluster(members)} == {"ok", level}

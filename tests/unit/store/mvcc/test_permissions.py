@@ -1,0 +1,61 @@
+"""The boundaries of permissions, which random examples rarely hit."""
+
+from itertools import combinations, product
+
+import pytest
+
+from kvd.base.sorted_map import SortedMap
+from kvd.store.mvcc.intervals import contains
+from kvd.store.mvcc.leases import Lease
+from kvd.store.mvcc.permissions import RANGE_LOOKUPS_MAX, KeyRanges, LeaseAccessChecker
+from kvd.store.protobuf import messages as pb
+from tests.unit.store.mvcc.accounts_helpers import READ, Guarded
+
+KEYS = [b"a", b"b", b"c", b"d"]
+RANGES = list(combinations([*KEYS, None], 2))
+
+
+def keys_in(*ranges):
+    return {key for key, key_range in product(KEYS, ranges) if contains(key_range, key)}
+
+
+def test_two_granted_ranges_permit_exactly_the_ranges_in_their_union():
+    for *granted, requested in product(RANGES, repeat=3):
+        expected = keys_in(requested) <= keys_in(*granted)
+        assert KeyRanges(granted).contains_range(requested) == expected, granted
+
+
+def test_two_granted_ranges_permit_exactly_the_keys_in_their_union():
+    for *granted, key in product(RANGES, RANGES, KEYS):
+        attached = SortedMap()
+        attached.put(key, None)
+        expected = key in keys_in(*granted)
+        assert KeyRanges(granted).contains_range((key, key)) == expected, granted
+        assert KeyRanges(granted).contains_all_keys(attached) == expected, granted
+
+
+@pytest.mark.parametrize(("first", "is_permitted"), [(b"\0", True), (b"\1", False)])
+def test_watch_from_the_empty_key_needs_permission_from_the_first_key(
+    first, is_permitted
+):
+    store = Guarded()
+    store.add_role("reader", (first, b"\0", READ))
+    store.add_user("ann", "reader")
+    store.enable()
+    store.become("ann")
+    request = pb.WatchCreateRequest(key=b"", range_end=b"\0")
+    assert (store.v3.check_permission(store.by, request) is None) == is_permitted
+
+
+def test_request_may_use_exactly_the_allowed_number_of_range_lookups():
+    """Members that disagreed about this limit would diverge."""
+    lease = Lease(60)
+    lease.keys.put(b"a", None)
+    leases = dict.fromkeys(range(RANGE_LOOKUPS_MAX + 1), lease)
+    checker, granted = LeaseAccessChecker(leases, "ann", 1), KeyRanges(RANGES)
+    denied = [
+        lease_id
+        for lease_id in leases
+        if not checker.are_lease_keys_in_ranges(granted, lease_id)
+    ]
+    assert denied == [RANGE_LOOKUPS_MAX]
