@@ -310,8 +310,11 @@ def test_cluster_continues_from_the_snapshot_of_one_volume(release, tmp_path):
 
 def test_helm_test_fails_if_the_certificate_has_expired(release, tmp_path):
     create_certificates(release, tmp_path)
-    release.install("replicaCount=1,tls.existingSecret=expired")
-    wait_for(release.endpoints, "a ready pod")
+    release.install("replicaCount=1,tls.existingSecret=tls")
+    release.wait_for_rollout(1)
+    release.helm("test", "kvd")
+    release.upgrade("tls.existingSecret=expired")
+    release.wait_for_rollout(1)
     assert "has expired" in release.helm("test", "kvd", check=False)
 
 
