@@ -7,7 +7,13 @@ import pytest
 from kvd.base.sorted_map import SortedMap
 from kvd.store.mvcc.intervals import contains
 from kvd.store.mvcc.leases import Lease
-from kvd.store.mvcc.permissions import RANGE_LOOKUPS_MAX, KeyRanges, LeaseAccessChecker
+from kvd.store.mvcc.permissions import (
+    RANGE_LOOKUPS_MAX,
+    KeyRanges,
+    LeaseAccessChecker,
+    UserPermissions,
+    is_request_allowed,
+)
 from kvd.store.protobuf import messages as pb
 from tests.unit.store.mvcc.accounts_helpers import READ, Guarded
 
@@ -32,6 +38,57 @@ def test_two_granted_ranges_permit_exactly_the_keys_in_their_union():
         expected = key in keys_in(*granted)
         assert KeyRanges(granted).contains_range((key, key)) == expected, granted
         assert KeyRanges(granted).contains_all_keys(attached) == expected, granted
+
+
+def requests_on(key_range):
+    """Yield requests, each with the keys that it reads and those that it writes."""
+    start, end = key_range
+    keys, nothing = keys_in(key_range), set()
+    span = {"key": start, "range_end": end or b"\0"}
+    watch = pb.WatchCreateRequest(**span)
+    yield watch, keys, nothing
+    yield pb.WatchRequest(create_request=watch), keys, nothing
+    yield pb.LeaseTimeToLiveRequest(ID=7, keys=True), keys, nothing
+    yield pb.LeaseKeepAliveRequest(ID=7), nothing, keys
+    yield pb.LeaseRevokeRequest(ID=7), nothing, keys
+    compares = [pb.Compare(key=start), pb.Compare(**span)]
+    operations = [
+        ("range", pb.RangeRequest(**span), keys, nothing),
+        ("range", pb.RangeRequest(**span, count_only=True), keys, nothing),
+        ("put", pb.PutRequest(key=start), nothing, {start}),
+        ("put", pb.PutRequest(key=start, prev_kv=True), {start}, {start}),
+        ("put", pb.PutRequest(key=start, lease=7), nothing, keys),
+        ("put", pb.PutRequest(key=start, lease=7, prev_kv=True), {start}, keys),
+        ("delete_range", pb.DeleteRangeRequest(**span), nothing, keys),
+        ("delete_range", pb.DeleteRangeRequest(**span, prev_kv=True), keys, keys),
+        ("txn", pb.TxnRequest(compare=compares), keys, nothing),
+    ]
+    for kind, request, read, written in operations:
+        yield request, read, written
+        branch = [pb.RequestOp(), pb.RequestOp(**{f"request_{kind}": request})]
+        yield pb.TxnRequest(success=branch), read, written
+        yield pb.TxnRequest(failure=branch), read, written
+
+
+@pytest.mark.parametrize("requested", RANGES, ids=str)
+def test_request_needs_permission_for_every_key_that_it_reads_or_writes(requested):
+    lease = Lease(60)
+    for key in keys_in(requested):
+        lease.keys.put(key, None)
+    requests = list(requests_on(requested))
+    for readable, writable in product(RANGES, repeat=2):
+        permissions = UserPermissions(
+            "ann",
+            (),
+            is_root=False,
+            read=KeyRanges([readable]),
+            write=KeyRanges([writable]),
+        )
+        for request, read, written in requests:
+            expected = read <= keys_in(readable) and written <= keys_in(writable)
+            leases = LeaseAccessChecker({7: lease}, "ann", 1)
+            is_allowed = is_request_allowed(permissions, request, leases)
+            assert is_allowed == expected, (request, readable, writable)
 
 
 @pytest.mark.parametrize(("first", "is_permitted"), [(b"\0", True), (b"\1", False)])
