@@ -164,6 +164,46 @@ def test_lock_fails_if_its_lease_expires_while_waiting(calls):
     assert waiting.rejection.text == LOCK_SESSION_EXPIRED.text
 
 
+@pytest.mark.parametrize("method", ["lock", "campaign"])
+def test_waiter_fails_if_its_key_was_created_again_behind_another(calls, method):
+    acquire = getattr(calls, method)
+    acquire(7)
+    stale, successor = acquire(8), acquire(9)
+    holder_key, stale_key, _ = calls.store.records
+    calls.store.delete(stale_key)
+    calls.clock.advance(0)
+    again = acquire(8)
+    calls.store.delete(holder_key)
+    calls.clock.advance(0)
+    assert successor.result
+    assert stale.result is again.result is None
+    assert stale.rejection.text == LOCK_SESSION_EXPIRED.text
+    assert stale_key in calls.store.records
+
+
+@pytest.mark.parametrize("method", ["lock", "campaign"])
+def test_waiter_keeps_waiting_if_only_the_waiter_before_it_leaves(calls, method):
+    acquire = getattr(calls, method)
+    acquire(7)
+    second, third = acquire(8), acquire(9)
+    second.calling.cancel()
+    calls.clock.advance(0)
+    assert third.result is third.rejection is None
+
+
+@pytest.mark.parametrize("method", ["lock", "campaign"])
+def test_repeated_request_of_a_waiter_keeps_its_position(calls, method):
+    acquire = getattr(calls, method)
+    acquire(7)
+    acquire(8)
+    last, repeated = acquire(9), acquire(8)
+    assert repeated.result is None
+    calls.store.delete(next(iter(calls.store.records)))
+    calls.clock.advance(0)
+    assert repeated.result
+    assert last.result is None
+
+
 def test_canceled_lock_request_leaves_the_queue(calls):
     calls.lock(7)
     second, third = calls.lock(8), calls.lock(9)
@@ -312,6 +352,15 @@ def test_only_the_election_leader_can_proclaim(calls):
     assert rejected.rejection == ELECTION_NOT_LEADER
     assert calls.fetch("Resign", leader=leader).result
     assert calls.fetch("Leader", name=b"e").rejection == ELECTION_NO_LEADER
+
+
+@pytest.mark.parametrize("name", ["Proclaim", "Resign"])
+def test_leader_key_of_an_earlier_campaign_does_not_affect_a_later_one(calls, name):
+    earlier = calls.campaign(7).result.leader
+    calls.fetch("Resign", leader=earlier)
+    calls.campaign(7, b"2")
+    calls.fetch(name, leader=earlier)
+    assert calls.fetch("Leader", name=b"e").result.kv.value == b"2"
 
 
 @pytest.mark.parametrize("name", ["Proclaim", "Resign"])
