@@ -398,6 +398,21 @@ def test_renewed_lease_keeps_its_full_ttl_after_a_leader_change_while_apply_lags
     assert remaining_ttl(member, 7) == 1000
 
 
+def test_renewal_clears_a_ttl_checkpoint_that_follows_an_unapplied_clearing():
+    member = start_member(checkpoints=True)
+    member.grant(7, 1000)
+    member.run(301)
+    member.lagging = True
+    assert renew_while_lagging(member, 7) == [1000]
+    member.run(301)
+    assert len(member.log) == 2  # The clearing, and the next checkpoint.
+    assert renew_while_lagging(member, 7) == [1000]
+    member.apply_all()
+    member.lead(is_leader=False)
+    member.lead()
+    assert remaining_ttl(member, 7) >= 1000
+
+
 def change_leader(prepare=lambda old: None, *, transfer=True, terms=1):
     """Change the leader while lease 7 has 20 of its 60 seconds left."""
     old = start_member()
