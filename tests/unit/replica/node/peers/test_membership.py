@@ -171,6 +171,59 @@ def test_learner_stops_only_when_both_voters_say_it_was_removed():
     assert learner.removed == ["it is gone"]
 
 
+def join(cluster: FakeCluster, member_id: int, *, learner: bool = False) -> FakeMember:
+    """Add a member, and start it with the member list of that moment."""
+    record = attrs.evolve(
+        cluster.leader.cluster.members()[0],
+        member_id=member_id,
+        peer_urls=(f"http://peer-{member_id}:2380",),
+        learner=learner,
+        stays_learner=learner,
+    )
+    kind = ConfigChangeKind.ADD_LEARNER if learner else ConfigChangeKind.ADD_VOTER
+    change = ConfigChange(kind, member_id, encode_record(record))
+    added = cluster.result(cluster.leader.node.config_changes.propose(change))
+    assert isinstance(added, AppliedResult)
+    one = cluster.network.members[member_id] = FakeMember(cluster, member_id)
+    one.remotes = cluster.leader.cluster.members()
+    one.start()
+    cluster.run(6.0)
+    return one
+
+
+def test_member_that_has_joined_counts_later_voters_when_peers_say_it_was_removed():
+    cluster = FakeCluster(2).start()
+    one = join(cluster, 3)
+    join(cluster, 4)
+    join(cluster, 5)
+    isolate(cluster, one)
+    report_removal(one, cluster[1], cluster[2], times=3)
+    assert one.removed == []
+    report_removal(one, cluster[4])
+    assert one.removed == ["it is gone"]
+
+
+def test_learner_that_says_a_voter_was_removed_does_not_count():
+    cluster = FakeCluster(3).start()
+    learner = join(cluster, 4, learner=True)
+    one = cluster[1]
+    isolate(cluster, one)
+    report_removal(one, learner, cluster[2], times=3)
+    assert one.removed == []
+    report_removal(one, cluster[3])
+    assert one.removed == ["it is gone"]
+
+
+def test_member_that_has_joined_follows_a_later_change_of_a_peer_url():
+    cluster = FakeCluster(2).start()
+    one = join(cluster, 3)
+    moved = attrs.evolve(one.cluster.member(1), peer_urls=("http://moved:2380",))
+    change = ConfigChange(ConfigChangeKind.UPDATE, 1, encode_record(moved))
+    cluster.result(cluster.leader.node.config_changes.propose(change))
+    cluster.run(1.0)
+    assert one.link.peers[1] == moved.peer_urls
+
+
 def test_joining_member_connects_to_all_members_in_the_list_it_joined_with():
     # Its log ends at a point at which the cluster had one member.
     cluster = FakeCluster(3).start()
