@@ -22,18 +22,22 @@ readiness changes, because only the operator knows which data to keep.
   cluster that is serving can therefore restart beside it.
 * The check passes again only when the rival has joined this cluster, or is no longer a
   configured peer. Its silence is not enough, or each of its restarts would send the
-  clients to the other store.
+  clients to the other store. For the same reason, the rivals are stored on disk.
 * Only configured peers with the shared key count, so a stranger has no influence.
 """
 
 from __future__ import annotations
 
+import json
+from functools import partial
 from typing import Final
 
 import attrs
 from twisted.internet.task import deferLater
 
+from kvd.base.atomic_file import replace_file
 from kvd.base.class_logger import ClassLogger
+from kvd.base.disk import Disk
 from kvd.errors import PeerError
 from kvd.features.autopilot.member import RunningMember
 from kvd.features.autopilot.survey import PeerSurveyor, Standing, StatusReport
@@ -43,15 +47,37 @@ RECHECK_SECONDS: Final = 2.0
 
 NOT_CHECKED: Final = "this member has not checked yet that its peers are in its cluster"
 
+RIVALS_FILE: Final = "member/rivals"
+"""The file in the data directory that maps each rival's peer URL to its name."""
+
+
+def _read_rivals(disk: Disk, path: str) -> dict[str, str]:
+    if not disk.exists(path):
+        return {}
+    return dict(json.loads(disk.read(path, 0, disk.size(path))))
+
+
+def _write_rivals(disk: Disk, path: str, rivals: dict[str, str]) -> None:
+    if rivals:
+        replace_file(disk, path, json.dumps(rivals).encode())
+    else:
+        disk.remove(path)
+
 
 @attrs.define(eq=False)
 class SingleClusterCheck:
-    """The ``single_cluster`` check of ``/readyz``."""
+    """
+    The ``single_cluster`` check of ``/readyz``.
+
+    :param path: the path of :data:`RIVALS_FILE`.
+    """
 
     _log = ClassLogger()
 
     _member: RunningMember
     _surveyor: PeerSurveyor
+    _disk: Disk
+    _path: str
     _has_surveyed: bool = attrs.field(default=False, init=False)
     # The peer URLs at which a member of this cluster has responded.
     _confirmed: set[str] = attrs.field(factory=set, init=False)
@@ -82,11 +108,14 @@ class SingleClusterCheck:
         """Survey the configured peers until all are members of this cluster."""
         # Of two clusters that start together, the later one then sees the other.
         await self._member.node.when_ready()
+        await self._load_rivals()
         while True:
-            before = self.describe_problem()
+            before = dict(self._rivals)
             is_complete = await self._survey()
             self._has_surveyed = True
-            self._log_change(before)
+            if self._rivals != before:
+                self._log_result()
+                await self._save_rivals()
             if is_complete:
                 return
             await deferLater(self._member.clock, RECHECK_SECONDS)
@@ -125,9 +154,26 @@ class SingleClusterCheck:
             return peer.is_leader and not self._has_surveyed
         return peer.standing is Standing.IN_SERVICE
 
-    def _log_change(self, before: str) -> None:
-        problem = self.describe_problem()
-        if problem and problem != before:
+    def _log_result(self) -> None:
+        if problem := self.describe_problem():
             self._log.error("this member is not ready: {problem}", problem=problem)
-        elif not problem and before not in {"", NOT_CHECKED}:
+        else:
             self._log.info("autopilot: no peer serves another cluster any more")
+
+    # The surveys work without the file, so its errors must not stop the member.
+
+    async def _load_rivals(self) -> None:
+        read = partial(_read_rivals, self._disk, self._path)
+        try:
+            self._rivals = await self._member.storage.submit(read)
+        except (OSError, TypeError, ValueError) as error:
+            self._log.warn("ignoring {path}: {error}", path=self._path, error=error)
+        if self._rivals:
+            self._log_result()
+
+    async def _save_rivals(self) -> None:
+        write = partial(_write_rivals, self._disk, self._path, dict(self._rivals))
+        try:
+            await self._member.storage.submit(write)
+        except OSError as error:
+            self._log.warn("cannot save {path}: {error}", path=self._path, error=error)

@@ -1,17 +1,20 @@
 """Of the clusters behind one list of peers, only the one that came first is ready."""
 
+import errno
 import functools
 import json
 
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from kvd.features.autopilot import survey
+from kvd.base.atomic_file import replace_file
+from kvd.features.autopilot import cluster_check, survey
 from kvd.features.autopilot.cluster_check import RECHECK_SECONDS
 from kvd.frontend.admin.status import readiness_problems
 from tests.simulator.autopilot.cluster import AutopilotCluster
 
 STEP_SECONDS = 0.05
+RIVALS = f"/data/{cluster_check.RIVALS_FILE}"
 
 
 def switch_off(*machines):
@@ -101,11 +104,36 @@ def test_first_cluster_restarts_beside_the_old_one_which_stays_unready_meanwhile
     assert ready(cluster) == [new]
 
 
-def test_old_member_stays_unready_after_its_own_restart():
+def test_old_member_stays_unready_if_it_restarts_while_the_first_cluster_is_down():
     cluster, new, old = grown_onto_old_volumes()
-    old[0].kill()
-    assert ever_ready(cluster, 8) == {new}
+    switch_off(new)
+    old[0].kill(loses_power=True)
+    assert not ever_ready(cluster, 10)
     assert old[0].is_serving
+    new.start()
+    assert ever_ready(cluster, 3 * RECHECK_SECONDS) == {new}
+
+
+@pytest.mark.parametrize("content", [None, b"", b"1"])
+def test_old_cluster_can_be_kept_after_its_rival_is_gone_for_good(content):
+    """The operator deletes the file, and one that is corrupt has the same effect."""
+    cluster, new, old = grown_onto_old_volumes()
+    switch_off(new, *old)
+    for machine in old:
+        machine.disk.remove(RIVALS)
+        if content is not None:
+            replace_file(machine.disk, RIVALS, content)
+    start(*old)
+    assert cluster.run_while(lambda: ready(cluster) != old, 20)
+
+
+def test_member_is_held_back_even_if_it_cannot_store_that(monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(cluster_check, "replace_file", fail)
+    _, _, old = grown_onto_old_volumes()
+    assert not old[0].disk.exists(RIVALS)
 
 
 @pytest.mark.parametrize("keeps_old_data", [False, True])
@@ -118,6 +146,8 @@ def test_either_cluster_becomes_complete_once_the_other_has_empty_volumes(
     for machine in emptied:
         machine.attach(machine.new_volume())
     assert_one_ready_cluster(cluster, cluster_id)
+    cluster.run(1)
+    assert not any(machine.disk.exists(RIVALS) for machine in kept)
 
 
 @pytest.mark.parametrize("fault", ["partition", "crash"])
