@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from deploy.helm.kvd.files import hooks
-from deploy.helm.kvd.files.hooks import Pod, Target, health_problem, option_problem
+from deploy.helm.kvd.files.hooks import Pod, Target, option_problem
 from kvd.store.membership.feature_level import NEWEST
 
 BACKUP = {
@@ -18,9 +18,9 @@ BACKUP = {
 }
 
 
-def target(size, *, scheme="http", feature_level=8):
+def target(size, *, scheme="http", feature_level=8, has_backup=False):
     urls = [f"{scheme}://kvd-{ordinal}:2380" for ordinal in range(7)]
-    return Target("kvd", size, urls, 1, feature_level)
+    return Target("kvd", size, urls, 1, "size=8Gi", has_backup, feature_level)
 
 
 def pods(states, metrics=(), *, cluster_id="1"):
@@ -49,6 +49,10 @@ def pods(states, metrics=(), *, cluster_id="1"):
 
 def change_problem(target, pods, deployed_size=3):
     return hooks.change_problem(target, pods, deployed_size)
+
+
+def health_problem(target, pods):
+    return hooks.health_problem(target, pods, elapsed_seconds=2)
 
 
 @pytest.mark.parametrize(
@@ -127,6 +131,12 @@ def test_preflight_rejects_an_image_below_the_feature_level(states):
     assert "feature level 8, but this image supports only level 7" in problem
 
 
+def test_preflight_rejects_other_volumes_unless_the_deployed_ones_are_unknown():
+    assert hooks.persistence_problem(target(3), "size=8Gi") is None
+    assert hooks.persistence_problem(target(3), None) is None
+    assert "Enlarge the volumes" in hooks.persistence_problem(target(3), "size=16Gi")
+
+
 def test_preflight_finds_the_feature_level_of_its_image():
     assert hooks.image_feature_level() == NEWEST
 
@@ -171,14 +181,19 @@ def test_helm_test_ignores_the_values_of_a_rejected_upgrade():
 
 
 def test_helm_test_passes_with_a_working_backup():
-    assert health_problem(target(3), pods("VVV", BACKUP)) is None
+    assert health_problem(target(3, has_backup=True), pods("VVV", BACKUP)) is None
+
+
+def test_helm_test_fails_if_the_backup_of_a_rejected_upgrade_was_never_deployed():
+    problem = health_problem(target(3, has_backup=True), pods("VVV"))
+    assert "runs without backup.url" in problem
 
 
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
         ({"kvd_backup_failing": 1}, "continuous backup failed"),
-        ({"kvd_backup_lag_seconds": 61}, "continuous backup failed"),
+        ({"kvd_backup_lag_seconds": 3}, "continuous backup failed"),
         ({"kvd_backup_last_success_timestamp_seconds": 0}, "continuous backup failed"),
         ({"kvd_backup_failing": 1, "kvd_backup_not_owner": 1}, "another cluster"),
     ],

@@ -48,6 +48,7 @@ rbac:
 
 # The client Services of the voters and the read replicas. Other fields of a Service's
 # spec, such as loadBalancerSourceRanges or trafficDistribution, are passed on.
+# publishNotReadyAddresses is rejected, because readiness keeps clients from the wrong data.
 service:
   type: ClusterIP
   annotations: {}

@@ -120,6 +120,8 @@ def enlarge_the_claims(release):
     assert len(claims) == 3
     for claim in claims:
         release.kubectl("patch", claim, "--patch", patch)
+    forget = '{"data": {"persistence": null}}'
+    release.kubectl("patch", "configmap", "kvd-state", "--patch", forget)
     release.kubectl("delete", "statefulset", *selector, "--cascade=orphan")
 
 
@@ -148,7 +150,7 @@ class Change:
 
 
 _TLS = "tls.existingSecret=tls"
-_IMMUTABLE = "updates to statefulset spec for fields other than"
+_OTHER_VOLUMES = "cannot simply change"
 
 CHANGES = {
     "replicaCount, from 3 or more": Change(("replicaCount=5",)),
@@ -211,6 +213,7 @@ CHANGES = {
     "service, networkPolicy, metrics, serviceAccount, preflight": Change(
         (
             "service.type=NodePort",
+            "service.publishNotReadyAddresses=false",
             "service.annotations.owner=shop",
             "networkPolicy.enabled=true",
             "networkPolicy.clients[0].podSelector.matchLabels.app=web",
@@ -251,13 +254,13 @@ CHANGES = {
     "clusterDomain": Change(("clusterDomain=example.org",), reason="has the peer URL"),
     "fullnameOverride": Change(("fullnameOverride=other",), reason="cannot change"),
     "persistence": Change(
-        ("persistence.size=9Gi", "persistence.storageClass=fast"), reason=_IMMUTABLE
+        ("persistence.size=9Gi", "persistence.storageClass=fast"), reason=_OTHER_VOLUMES
     ),
     "persistence.size, as in Enlarge the volumes": Change(
         ("persistence.size=8Gi",),
         installed="persistence.size=4Gi",
         prepare=enlarge_the_claims,
-        reason=_IMMUTABLE,
+        reason=_OTHER_VOLUMES,
     ),
     "backup.url, backup.retention, backup.credentialsSecret": Change(
         (

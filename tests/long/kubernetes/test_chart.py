@@ -66,6 +66,8 @@ def test_chart_passes_helm_lint(values):
         ("extraEnv[0].name=KVD_LISTEN_PEER_URLS", "remove listen-peer-urls"),
         ("image.digest=latest", "image/digest"),
         ("service.selector.app=web", "service/selector"),
+        ("service.publishNotReadyAddresses=true", "service/publishNotReadyAddresses"),
+        ("preflight.skipRevision=2", "remove preflight.skipRevision"),
         ("image.repository=", "set image.repository"),
         ("tls.existingSecret=a,tls.certManager.issuerRef.name=b", "not both"),
     ],

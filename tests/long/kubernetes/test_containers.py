@@ -134,8 +134,8 @@ def test_rollback_may_undo_a_broken_upgrade_but_not_return_to_one_member(release
         with nothing_changes(release):
             output = release.helm("rollback", "kvd", "1", check=False)
             assert "would cost the quorum" in output
-            pending = "--selector=owner=helm,name=kvd,status=pending-rollback"
-            release.kubectl("delete", "secret", pending)
+            pending = "status in (pending-rollback,pending-upgrade)"
+            release.kubectl("delete", "secret", "-l", f"owner=helm,name=kvd,{pending}")
         with writer.step("broken upgrade and rollback"):
             release.upgrade("config.audit-log=/missing/audit.log")
             release.wait_for_log("kvd-2", "/missing")
@@ -183,6 +183,18 @@ def test_growth_that_gets_stuck_at_two_pods_can_be_rolled_back(release):
         )
         release.helm("rollback", "kvd", "1")
         release.settle(1)
+
+
+def test_helm_can_take_the_size_back_after_kubectl_scale(release):
+    release.install()
+    release.settle(3)
+    release.kubectl("scale", "statefulset/kvd", "--replicas=1")
+    wait_for(lambda: len(release.pods()) == 1, "two pods to stop")
+    release.kubectl("scale", "statefulset/kvd", "--replicas=3")
+    release.settle(3)
+    command = ("upgrade", "kvd", CHART, "--reuse-values", "--force-conflicts")
+    release.helm(*command, "--set", "replicaCount=5")
+    wait_for(lambda: len(release.pods()) == 5, "two more pods")
 
 
 def test_upgrade_repairs_an_installation_that_never_started(release):
@@ -267,7 +279,11 @@ def test_growth_onto_the_volumes_of_an_earlier_cluster_serves_one_store(release,
         release.helm("rollback", "kvd", "1")
         release.settle(1)
         grow()
-        release.kubectl("delete", "pod", "kvd-0")
+        with release.pending("kvd-0"):
+            release.kubectl("delete", "pod", "kvd-1")
+            release.wait_for_log("kvd-1", "belongs to another cluster")
+            time.sleep(5 * ELECTION_SECONDS)
+            assert not release.endpoints()
         wait_for(release.endpoints, "kvd-0 to return")
         assert colors(release) == [b"new"]
     emptied = VOTERS[1:] if kept == b"new" else VOTERS[:1]
@@ -610,6 +626,7 @@ def test_backup_continues_after_a_move_to_tls_and_to_another_domain(
     def reinstall(values):
         saved = tmp_path / "my-values.yaml"
         release.helm("test", "kvd")
+        assert "matches the cluster" in release.kvctl("backup", "verify", archive)
         saved.write_text(release.helm("get", "values", "kvd", "-o", "yaml"))
         release.helm("uninstall", "kvd", "--wait")
         release.kubectl("delete", "pvc", "-l", "app.kubernetes.io/instance=kvd")
@@ -637,8 +654,13 @@ def test_backup_continues_after_a_move_to_tls_and_to_another_domain(
     assert colors(release) == [b"moved"] * 3
 
 
-def test_helm_test_fails_if_the_bucket_is_misspelled(release, archive):
-    release.install(f"replicaCount=1,backup.url={archive},backup.credentialsSecret=aws")
+def test_helm_test_fails_if_the_backup_is_not_deployed_or_misspelled(release, archive):
+    backup = f"backup.url={archive},backup.credentialsSecret=aws"
+    release.install("replicaCount=1")
+    release.settle(1)
+    release.upgrade(f"{backup},clusterDomain={OTHER_DOMAIN}", check=False)
+    assert "runs without backup.url" in release.helm("test", "kvd", check=False)
+    release.upgrade(backup)
     release.settle(1)
     release.helm("test", "kvd")
     release.upgrade("backup.url=s3://misspelled/kvd")

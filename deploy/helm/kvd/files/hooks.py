@@ -24,8 +24,8 @@ VOTERS_MIN = 3
 # A StatefulSet stops all surplus pods at once, and each must hand over its vote.
 REMOVALS_MAX = 2
 METRICS_PORT = 2381
-# As in the alert KvdBackupLagging.
-BACKUP_LAG_SECONDS_MAX = 60
+# How long helm test waits for pods that are starting, and for the next upload.
+TEST_SECONDS = 45
 
 
 class Target(NamedTuple):
@@ -35,6 +35,8 @@ class Target(NamedTuple):
     :ivar name: the name of the voters' StatefulSet and of the client Service.
     :ivar size: ``replicaCount``.
     :ivar peer_urls: the peer URL of every possible pod, by ordinal.
+    :ivar persistence: the size and the StorageClass of the volumes, as one text.
+    :ivar has_backup: whether ``backup-url`` is set.
     :ivar feature_level: the highest feature level that its image supports.
     """
 
@@ -42,6 +44,8 @@ class Target(NamedTuple):
     size: int
     peer_urls: list[str]
     timeout_seconds: int
+    persistence: str
+    has_backup: bool
     feature_level: int = sys.maxsize
 
     def pod_names(self, ordinals: Iterable[int]) -> str:
@@ -148,6 +152,17 @@ def option_problem(environ: Mapping[str, str]) -> str | None:
     return done.stderr.strip() if done.returncode else None
 
 
+def persistence_problem(target: Target, deployed: str | None) -> str | None:
+    """Object to a change that Kubernetes would reject when half of it is applied."""
+    if deployed in {None, target.persistence}:
+        return None
+    return (
+        f"the volumes have '{deployed}', which cannot simply change to "
+        f"'{target.persistence}'. Keep the current persistence values, or follow "
+        "docs/operations/helm.rst, Enlarge the volumes"
+    )
+
+
 def change_problem(
     target: Target, pods: Mapping[int, Pod], deployed_size: int
 ) -> str | None:
@@ -242,8 +257,14 @@ def _restart_problem(target: Target, voters: set[int], ready: set[int]) -> str |
     return None
 
 
-def health_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
-    """Return what is wrong with the voters, their certificates or the backup."""
+def health_problem(
+    target: Target, pods: Mapping[int, Pod], elapsed_seconds: float
+) -> str | None:
+    """
+    Return what is wrong with the voters, their certificates or the backup.
+
+    :param elapsed_seconds: the age of the test. The archive must have all older writes.
+    """
     # After a rejected upgrade, helm test runs with values that were never deployed.
     size = max((pod.cluster_size for pod in pods.values()), default=0) or target.size
     expected = set(range(size))
@@ -257,7 +278,8 @@ def health_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
     for ordinal in expected:
         if len(urls := pods[ordinal].voter_urls) != size:
             return f"expected {size} voters, but found {', '.join(sorted(urls))}"
-    return _backup_problem(target, {ordinal: pods[ordinal] for ordinal in expected})
+    voters = {ordinal: pods[ordinal] for ordinal in expected}
+    return _backup_problem(target, voters, elapsed_seconds)
 
 
 def _certificate_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
@@ -271,12 +293,19 @@ def _certificate_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
     return None
 
 
-def _backup_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
+def _backup_problem(
+    target: Target, pods: Mapping[int, Pod], lag_seconds_max: float
+) -> str | None:
     for ordinal, pod in pods.items():
-        lag_seconds = pod.metrics.get("kvd_backup_lag_seconds")
-        if lag_seconds is None:
-            continue  # The pod has no backup-url.
         name = target.pod_names([ordinal])
+        lag_seconds = pod.metrics.get("kvd_backup_lag_seconds")
+        if lag_seconds is None and target.has_backup:
+            return (
+                f"the backup is not working, because {name} runs without backup.url. "
+                "Check with helm history that the last upgrade succeeded"
+            )
+        if lag_seconds is None:
+            continue
         if pod.metric("kvd_backup_not_owner"):
             return (
                 "the backup is not working, because the archive belongs to another "
@@ -285,7 +314,7 @@ def _backup_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
         if (
             pod.metric("kvd_backup_failing")
             or not pod.metric("kvd_backup_last_success_timestamp_seconds")
-            or lag_seconds > BACKUP_LAG_SECONDS_MAX
+            or lag_seconds > lag_seconds_max
         ):
             return (
                 f"the backup is not working according to {name}. Look for "
@@ -299,10 +328,11 @@ def preflight(target: Target) -> None:
     has_run = any(name.endswith("_INITIAL_CLUSTER_STATE") for name in os.environ)
     # The chart of 2.0.0 did not record the size.
     deployed_size = int(os.environ.get("DEPLOYED_SIZE", target.size)) if has_run else 0
-    if problem := option_problem(os.environ) or change_problem(
-        target._replace(feature_level=image_feature_level()),
-        query_pods(target),
-        deployed_size,
+    target = target._replace(feature_level=image_feature_level())
+    if problem := (
+        option_problem(os.environ)
+        or persistence_problem(target, os.environ.get("DEPLOYED_PERSISTENCE"))
+        or change_problem(target, query_pods(target), deployed_size)
     ):
         sys.exit(
             f"Nothing was changed: {problem}. See "
@@ -313,11 +343,13 @@ def preflight(target: Target) -> None:
 
 def test(target: Target) -> None:
     """Exit with the reason unless the cluster is healthy and its Service works."""
-    deadline = time.monotonic() + 45  # The pods may still be starting.
-    while problem := health_problem(target, query_pods(target)) or _service_problem(
-        target
-    ):
-        if time.monotonic() > deadline:
+    started_at = time.monotonic()
+    while True:
+        elapsed_seconds = time.monotonic() - started_at
+        problem = health_problem(target, query_pods(target), elapsed_seconds)
+        if not (problem := problem or _service_problem(target)):
+            return
+        if elapsed_seconds > TEST_SECONDS:
             sys.exit(problem)
         time.sleep(2)
 

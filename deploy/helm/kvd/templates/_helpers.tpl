@@ -64,6 +64,11 @@ The argument lists the context and the result of a lookup.
 {{ if dig "create" true (.Values.rbac | default dict) }}true{{ end }}
 {{- end }}
 
+{{/* The values of the claims, which the preflight hook compares with the deployed ones. */}}
+{{- define "kvd.persistence" -}}
+size={{ .Values.persistence.size }},storageClass={{ .Values.persistence.storageClass }}
+{{- end }}
+
 {{/* The DNS domain of the pods. */}}
 {{- define "kvd.memberDomain" -}}
 {{ include "kvd.name" . }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}

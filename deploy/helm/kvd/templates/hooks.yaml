@@ -6,7 +6,13 @@
 {{- end }}
 {{- $timeout := add1 (include "kvd.requestSeconds" .) }}
 {{- $target := dict "name" $name "size" .Values.replicaCount "peer_urls" $peerUrls "timeout_seconds" $timeout }}
+{{- $_ := set $target "persistence" (include "kvd.persistence" .) }}
+{{- $_ := set $target "has_backup" (not (empty (get (include "kvd.options" . | fromYaml) "backup-url"))) }}
 
+{{- /* A new release counts its revisions from 1 again. Other tools stay at 1. */}}
+{{- if and .Release.IsInstall (gt (int .Values.preflight.skipRevision) 1) }}
+{{- fail "remove preflight.skipRevision, which would skip the check of a later upgrade of this new release" }}
+{{- end }}
 {{- /* A rollback runs the hooks of its target, so no revision omits pre-rollback. */}}
 {{- $isSkipped := eq (int .Values.preflight.skipRevision) .Release.Revision }}
 {{- $jobs := dict "preflight" (ternary "pre-rollback" "pre-upgrade,pre-rollback" $isSkipped) "test" "test" }}
@@ -52,6 +58,9 @@ spec:
             - name: DEPLOYED_SIZE
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}-state, key: replicaCount, optional: true}
+            - name: DEPLOYED_PERSISTENCE
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}-state, key: persistence, optional: true}
             {{- range include "kvd.environment" . | fromYamlArray }}
             {{- /* The upgrade that is being checked may be the one that creates a source. */}}
             {{- range pick (.valueFrom | default dict) "secretKeyRef" "configMapKeyRef" }}

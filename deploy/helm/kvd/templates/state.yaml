@@ -5,6 +5,7 @@ kind: ConfigMap
 {{ include "kvd.metadata" (list . "-state") }}
 data:
   replicaCount: {{ quote .Values.replicaCount }}
+  persistence: {{ include "kvd.persistence" . | quote }}
 {{- if include "kvd.usesApi" . }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
