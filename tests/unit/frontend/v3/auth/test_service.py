@@ -699,6 +699,44 @@ def test_lagging_member_computes_token_age_from_the_log_entry_timestamp(cluster)
     assert cluster.tokens.verify(apply_token_entry(cluster, seconds_ago=200))
 
 
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_unconfirmed_read_index_does_not_revive_an_expired_token(cluster, has_failed):
+    """A partitioned member applies the token's entry when the partition heals."""
+    cluster.clock.advance(600)
+    assert cluster.tokens.verify("unknown") is None
+    assert cluster.member.reads
+    if has_failed:
+        cluster.member.time_out()
+    assert cluster.tokens.verify(apply_token_entry(cluster, seconds_ago=400)) is None
+
+
+def test_late_read_index_proves_nothing_about_the_time_since_it_was_requested(cluster):
+    """The member was paused while the response was on its way."""
+    cluster.clock.advance(600)
+    assert cluster.tokens.verify("unknown") is None
+    assert cluster.member.reads
+    cluster.clock.advance(600)
+    cluster.member.iterate()
+    assert cluster.tokens.verify(apply_token_entry(cluster, seconds_ago=400)) is None
+
+
+def test_member_with_a_wrong_clock_accepts_new_tokens_again_after_an_outage(cluster):
+    cluster.clock.advance(600)
+    assert cluster.tokens.verify("unknown") is None
+    cluster.member.time_out()
+    cluster.clock.advance(101)
+    assert cluster.tokens.verify("unknown") is None
+    cluster.member.iterate()
+    assert cluster.tokens.verify(apply_token_entry(cluster, seconds_ago=3600))
+
+
+def test_invalid_tokens_do_not_each_cause_a_read_index_request(cluster):
+    cluster.clock.advance(600)
+    for _ in range(3):
+        assert cluster.tokens.verify("unknown") is None
+    assert len(cluster.member.reads) == 1
+
+
 def test_tokens_remain_valid_without_a_quorum(cluster):
     token = apply_token_entry(cluster, seconds_ago=200)
     assert cluster.tokens.verify(token)
