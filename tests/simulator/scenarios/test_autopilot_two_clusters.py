@@ -8,7 +8,8 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from kvd.base.atomic_file import replace_file
-from kvd.features.autopilot import cluster_check, survey
+from kvd.errors import PeerError
+from kvd.features.autopilot import autopilot, cluster_check, survey
 from kvd.features.autopilot.cluster_check import RECHECK_SECONDS
 from kvd.frontend.admin.status import readiness_problems
 from tests.simulator.autopilot.cluster import AutopilotCluster
@@ -80,6 +81,31 @@ def grown_onto_old_volumes():
     assert ever_ready(cluster, 6) == {new}
     assert any(machine.parts.node.is_leader for machine in old)
     return cluster, new, old
+
+
+class PeerLookup:
+    """
+    Finds the configured peers like an SRV lookup, which can fail or change.
+
+    :ivar missing: the peer URLs that are no longer listed.
+    """
+
+    def __init__(self):
+        self.is_failing = False
+        self.missing = set()
+
+    async def find_peer_urls(self, config, reactor):
+        if self.is_failing:
+            raise PeerError("the SRV lookup timed out")
+        urls = await survey.find_peer_urls(config, reactor)
+        return [url for url in urls if url not in self.missing]
+
+
+@pytest.fixture
+def lookup(monkeypatch):
+    lookup = PeerLookup()
+    monkeypatch.setattr(autopilot, "find_peer_urls", lookup.find_peer_urls)
+    return lookup
 
 
 def assert_one_ready_cluster(cluster, cluster_id):
@@ -168,6 +194,31 @@ def test_old_cluster_yields_when_a_peer_that_did_not_respond_turns_out_to_serve(
     new.start()
     cluster.run(5 * RECHECK_SECONDS)
     assert ever_ready(cluster, 3 * RECHECK_SECONDS) == {new}
+
+
+def test_old_cluster_yields_once_a_failed_peer_lookup_works_again(lookup):
+    cluster, new, old = reinstalled_as_one()
+    lookup.is_failing = True
+    start(*old)
+    assert cluster.run_while(lambda: not set(old) <= set(ready(cluster)), 20)
+    cluster.run(2 * RECHECK_SECONDS)
+    lookup.is_failing = False
+    cluster.run(2 * RECHECK_SECONDS)
+    assert ready(cluster) == [new]
+
+
+def test_old_cluster_stays_unready_while_the_peer_lookup_fails(lookup):
+    cluster, new, _ = grown_onto_old_volumes()
+    lookup.is_failing = True
+    assert ever_ready(cluster, 3 * RECHECK_SECONDS) == {new}
+
+
+def test_old_cluster_becomes_ready_once_its_rival_is_no_longer_a_peer(lookup):
+    cluster, new, old = grown_onto_old_volumes()
+    switch_off(new)
+    lookup.missing.add(new.peer_url)
+    cluster.run(3 * RECHECK_SECONDS)
+    assert ready(cluster) == old
 
 
 @pytest.mark.parametrize("delay_seconds", [0, 0.5, 1, 1.5, 2, 4])
