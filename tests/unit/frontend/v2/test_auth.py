@@ -419,6 +419,19 @@ def test_certificate_identifies_the_user_without_authorization_header(port):
     assert status(("ann",), basic_auth_header("ann", "wrong") + "\r\n") == 401
 
 
+def test_write_by_certificate_is_denied_if_its_user_is_created_again_in_flight(port):
+    enable_auth(port)
+    client = port.connect()
+    client.protocol._client.names = ("ann",)
+    client.send("PUT /v2/keys/a/1?value=1 HTTP/1.1\r\nHost: k\r\n\r\n")
+    assert port.member.proposals
+    apply_auth_change(port, RemoveUser("ann"))
+    apply_auth_change(port, PutUser("ann", HASH, roles=("a",)))
+    port.settle()
+    (response,) = port.read(client.output)
+    assert response.status == 401
+
+
 def test_no_password_is_checked_while_auth_is_disabled(port):
     apply_auth_change(port, PutUser("ann", HASH))
     assert request_as(port, "GET", "/v2/keys/x", "ann:wrong").status == 404
@@ -587,6 +600,17 @@ def test_guest_role_grants_no_writes_with_a_root_password_file(make_port):
         apply_auth_change(port, RemoveRole("guest"))
         apply_auth_change(port, PutRole("guest", Permissions(("/*",), ("/*",))))
         assert port.request("PUT", "/v2/keys/a", "value=1").status == status
+
+
+@pytest.mark.parametrize("query", ["value=1", "recursive=true"])
+@pytest.mark.parametrize("method", ["PUT", "POST", "DELETE"])
+def test_root_password_file_denies_a_guest_every_kind_of_write(
+    make_port, method, query
+):
+    port = make_port(root_password_file="/password")
+    enable_auth(port)
+    apply_auth_change(port, PutRole("guest", grant=Permissions(("/*",), ("/*",))))
+    assert request_as(port, method, f"/v2/keys/a?{query}").status == 401
 
 
 def test_overlong_account_path_is_rejected_before_it_is_routed(port):

@@ -6,9 +6,11 @@ import pytest
 
 from kvd.net.http.exchange import ClientIdentity
 from kvd.store.mvcc.accounts import User
+from kvd.store.v2.accounts import PutUser
 from tests.support.client_port import Port
 from tests.unit.frontend.v2.accounts import (
     HASH,
+    apply_auth_change,
     basic_auth_header,
     enable_auth,
     request_as,
@@ -79,6 +81,11 @@ def test_v3_root_can_enable_v2_auth_and_then_loses_v2_access(v3_auth_port):
         request_as(v3_auth_port, "DELETE", "/v2/auth/enable", "root:other").status
         == 200
     )
+
+
+def test_v2_user_does_not_make_the_v3_user_of_the_same_name_root(v3_auth_port):
+    apply_auth_change(v3_auth_port, PutUser("ann", HASH, roles=("root",)))
+    assert request_as(v3_auth_port, "PUT", "/v2/keys/a?value=1", "ann").status == 401
 
 
 def test_v3_root_can_authenticate_by_certificate(v3_auth_port):

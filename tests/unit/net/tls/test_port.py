@@ -828,3 +828,15 @@ def test_revoked_ca_above_the_trusted_one_rejects_the_client(certificates):
         certificates.put("crl.pem", revoke(certificates.ca, revoked, now=NOW))
         server_port = certificates.port(settings, Clock())
         assert TlsSession(server_port, client_port).received == received
+
+
+@pytest.mark.parametrize("name", ["ca", "other_ca"])
+def test_client_of_any_ca_in_the_trusted_file_is_accepted(name):
+    files = Certificates()
+    files.put("both.pem", files.ca.certificate_pem + files.other_ca.certificate_pem)
+    files.ca = getattr(files, name)
+    files.add("client", files.issue("client"))
+    server = files.settings("server", trusted_ca_file="both.pem", client_cert_auth=True)
+    client = files.settings("client", trusted_ca_file="ca.pem")
+    session = TlsSession(files.port(server, Clock()), files.port(client, Clock()))
+    assert session.received == [b"hello"]

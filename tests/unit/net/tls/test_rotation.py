@@ -88,6 +88,20 @@ def test_explicit_reload_takes_effect_immediately(harness):
     assert display_name(harness.port.material.chain[0]) == "renewed"
 
 
+def test_invalid_files_of_one_port_do_not_keep_the_next_from_reloading(harness):
+    files = harness.certificates
+    peer = files.port(files.settings("peer"), harness.clock)
+    peer.load()
+    ports = {"client": harness.port, "peer": peer}
+    reloader = CertificateReloader(
+        ports, clock=harness.clock, now=lambda: NOW, interval_seconds=10
+    )
+    files.put(harness.port.settings.cert_file, b"not a certificate")
+    files.add("peer", files.issue("renewed", hosts=["localhost"]))
+    reloader.reload()
+    assert display_name(peer.material.chain[0]) == "renewed"
+
+
 def test_invalid_files_are_logged_once_and_not_used(harness):
     harness.rotation.start()
     harness.lines.clear()

@@ -95,6 +95,15 @@ def test_certificate_with_ca_name_but_other_signer_is_rejected():
     assert home.connect_with(same_name_certificate(other)) == []
 
 
+@pytest.mark.parametrize("is_first", [True, False])
+def test_each_ca_of_a_bundle_is_trusted_although_they_share_a_name(is_first):
+    home = SameNameCa()
+    other = same_name_certificate(None, AUTHORITY)
+    bundle = (other, home.ca) if is_first else (home.ca, other)
+    home.certificates.put("home.pem", b"".join(ca.certificate_pem for ca in bundle))
+    assert home.connect_with(same_name_certificate(other.key)) == [b"hello"]
+
+
 @pytest.mark.parametrize(
     "client",
     [

@@ -486,10 +486,31 @@ def test_issued_auth_tokens_are_passed_to_the_registered_callback(guarded):
 def test_snapshot_preserves_users_roles_and_auth_state(guarded):
     """A member restored from the snapshot enforces the same permissions."""
     guarded.add_role("empty")
+    change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
+    guarded.submit(user_change_password=change)
     other, own = guarded.restored().v3, guarded.v3
     assert finished(other.compute_checksum()) == finished(own.compute_checksum())
     for name in ("enabled", "revision", "since", "users", "roles", "size", "checksum"):
         assert getattr(other.accounts, name) == getattr(own.accounts, name), name
+
+
+def test_snapshot_in_progress_keeps_a_permission_that_is_revoked_later(guarded):
+    expected = b"".join(guarded.v3.snapshot().chunks)
+    section = guarded.v3.snapshot()
+    revoke = pb.AuthRoleRevokePermissionRequest(
+        role="web", key=b"/r/", range_end=b"/r0"
+    )
+    assert guarded.submit(role_revoke_permission=revoke).revision
+    assert b"".join(section.chunks) == expected
+
+
+def test_role_that_is_created_again_belongs_to_none_of_its_former_users(guarded):
+    guarded.grant_role("bob", "web")
+    guarded.submit(role_delete=pb.AuthRoleDeleteRequest(role="web"))
+    guarded.add_role("web", (b"/w/", b"/w0", READWRITE))
+    for name in ("ann", "bob"):
+        guarded.become(name)
+        assert guarded.put(b"/w/1") == rpc_errors.PERMISSION_DENIED
 
 
 def test_checksum_covers_users_and_roles(guarded):

@@ -11,7 +11,7 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.results import ApplyResult
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
-from tests.unit.store.mvcc.accounts_helpers import READ, READWRITE, Guarded
+from tests.unit.store.mvcc.accounts_helpers import READ, READWRITE, WRITE, Guarded
 
 from .conftest import finished
 
@@ -86,6 +86,26 @@ def test_non_owner_with_different_permissions_cannot_revoke_the_lease():
     for subject in (cluster(), hijacked()):
         subject.become("bob")
         assert subject.revoke(LEASE) == rpc_errors.PERMISSION_DENIED
+
+
+def test_non_owner_needs_every_range_that_the_owner_may_write_to_revoke_a_lease():
+    subject = cluster()
+    subject.become("root")
+    subject.add_role("drop box", (b"/box/", b"/box0", WRITE))
+    subject.grant_role("ann", "drop box")
+    subject.become("colleague")
+    assert subject.revoke(LEASE) == rpc_errors.PERMISSION_DENIED
+
+
+def test_lease_ownership_survives_a_password_change():
+    subject = hijacked()
+    subject.become("root")
+    change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
+    subject.submit(user_change_password=change)
+    subject.become("bob")
+    assert subject.revoke(LEASE) == rpc_errors.PERMISSION_DENIED
+    subject.become("ann")
+    assert isinstance(subject.revoke(LEASE), ApplyResult)
 
 
 @pytest.mark.parametrize(

@@ -276,6 +276,7 @@ def test_only_root_can_change_accounts_while_auth_is_enabled(subject):
         ("/a/", "/a/", True, False),
         ("/a*", "/a", True, True),
         ("/a*", "/ab/c", True, True),
+        ("/a*", "/b/a", False, False),
         ("/a/*", "/a", False, False),
         ("/a/*", "/a/", True, True),
         ("/*", "", False, False),
@@ -328,6 +329,20 @@ def test_access_check_tries_each_role_of_the_user_and_counts_the_role_lookups(
     assert check_access("", "/open") == AccessDecision(False, 0, 1)
     subject.user("none", "h")
     assert check_access("none", "/open") == AccessDecision(False, 0, 0)
+
+
+@pytest.mark.parametrize("is_created_again", [False, True])
+def test_login_from_before_a_new_password_grants_no_access(subject, is_created_again):
+    subject.role("r", ("/*",), None)
+    subject.user("ann", "old", roles=("r",))
+    before = V2Identity("ann", subject.auth.index)
+    if is_created_again:
+        subject.do(RemoveUser("ann"))
+    subject.user("ann", "new", roles=("r",) if is_created_again else None)
+    after = V2Identity("ann", subject.auth.index)
+    for auth in (subject.auth, subject.restarted()):
+        assert not auth.check_access(before, "/a", write=False, recursive=False).allowed
+        assert auth.check_access(after, "/a", write=False, recursive=False).allowed
 
 
 # -- Encoding --------------------------------------------------------------------------
@@ -392,6 +407,17 @@ def test_many_accounts_are_snapshotted_in_small_chunks_and_fully_restored(subjec
     assert (again.index, again.enabled, again.written) == (304, True, True)
     assert again.user("u7") == subject.auth.user("u7")
     assert again.role("r") == subject.auth.role("r")
+
+
+def test_snapshot_removes_the_accounts_that_a_lagging_member_still_has(subject):
+    section = subject.auth.snapshot()
+    lagging = Subject()
+    lagging.role("r", ("/*",), None)
+    lagging.user("ann", "h", roles=("r",))
+    run_to_completion(
+        lagging.auth.prepare_restore(version=section.version, chunks=section.chunks)
+    )()
+    assert (lagging.auth.user("ann"), lagging.auth.role("r")) == (None, None)
 
 
 def test_reported_auth_store_size_tracks_the_stored_users_and_roles(subject):

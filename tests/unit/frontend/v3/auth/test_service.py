@@ -146,6 +146,13 @@ def test_passwords_never_reach_the_raft_log(no_auth):
         assert no_auth.v3.accounts.users["ann"].password_hash.startswith("$2a$04$")
 
 
+def test_user_without_a_password_cannot_be_given_a_hash(no_auth):
+    request = pb.AuthUserAddRequest(name="ann", hashedPassword="forged")
+    request.options.no_password = True
+    no_auth.call("UserAdd", request)
+    assert not no_auth.v3.accounts.users["ann"].password_hash
+
+
 class SlowThreads(list):
     """Runs calls only when the test says so."""
 
@@ -516,6 +523,57 @@ def test_watcher_is_canceled_when_its_user_loses_permission(cluster):
     assert ended.cancel_reason.endswith("permission denied")
 
 
+def grant_to_web(key, end=b"", kind=READ):
+    permission = pb.Permission(key=key, range_end=end, permType=kind)
+    return pb.AuthRoleGrantPermissionRequest(name="web", perm=permission)
+
+
+def assert_next_put_cancels_the_watcher(cluster, outlet, key):
+    cluster.put(key)
+    cluster.v3.publish()
+    created, ended = outlet.responses
+    assert (created.canceled, ended.canceled, len(ended.events)) == (False, True, 0)
+
+
+@pytest.mark.parametrize(
+    ("method", "change"),
+    [
+        ("UserDelete", pb.AuthUserDeleteRequest(name="ann")),
+        ("UserRevokeRole", pb.AuthUserRevokeRoleRequest(name="ann", role="web")),
+        ("RoleDelete", pb.AuthRoleDeleteRequest(role="web")),
+        (
+            "RoleRevokePermission",
+            pb.AuthRoleRevokePermissionRequest(
+                role="web", key=b"/w/", range_end=b"/w0"
+            ),
+        ),
+        ("RoleGrantPermission", grant_to_web(b"/w/", b"/w0", WRITE)),
+    ],
+)
+def test_every_change_that_ends_read_permission_cancels_a_watcher(
+    cluster, method, change
+):
+    cluster.become("ann")
+    outlet, stream = open_watch(cluster)
+    stream.on_request(watch(cluster, b"/w/1"))
+    cluster.become("root")
+    cluster.call(method, change)
+    assert_next_put_cancels_the_watcher(cluster, outlet, b"/w/1")
+
+
+@pytest.mark.parametrize("end", [b"/z", b"\0"], ids=["bounded", "unbounded"])
+def test_watcher_is_canceled_when_its_user_loses_a_part_of_its_range(cluster, end):
+    cluster.become("root")
+    cluster.call("RoleGrantPermission", grant_to_web(b"/w0", end))
+    cluster.become("ann")
+    outlet, stream = open_watch(cluster)
+    stream.on_request(watch(cluster, b"/w/", end))
+    cluster.become("root")
+    revoke = pb.AuthRoleRevokePermissionRequest(role="web", key=b"/w0", range_end=end)
+    cluster.call("RoleRevokePermission", revoke)
+    assert_next_put_cancels_the_watcher(cluster, outlet, b"/x")
+
+
 def test_watcher_is_canceled_when_its_user_is_deleted(cluster):
     """A new user with the same name and permissions does not inherit the watcher."""
     cluster.become("ann")
@@ -543,6 +601,18 @@ def test_anonymous_watcher_is_canceled_when_auth_is_enabled(no_auth):
     no_auth.put(b"/w/1")
     no_auth.v3.publish()
     assert outlet.responses[1].cancel_reason.endswith("user name is empty")
+
+
+def test_anonymous_watcher_is_canceled_when_auth_is_enabled_again(cluster):
+    """No user or role changes, so enabling alone must cause the check."""
+    cluster.become("root")
+    cluster.call("AuthDisable", pb.AuthDisableRequest())
+    cluster.become("")
+    outlet, stream = open_watch(cluster)
+    stream.on_request(watch(cluster, b"/w/1"))
+    cluster.call("AuthEnable", pb.AuthEnableRequest())
+    cluster.become("root")
+    assert_next_put_cancels_the_watcher(cluster, outlet, b"/w/1")
 
 
 def test_certificate_stays_valid_after_a_password_change(cluster):
