@@ -654,6 +654,38 @@ def test_snapshot_is_abandoned_when_the_disk_fills_up():
     assert one.fatal == []
 
 
+def test_unfinished_snapshot_does_not_replace_a_newer_one_from_the_leader():
+    cluster = FakeCluster(3, snapshot_count=10, catchup_entries=1).start()
+    leader, follower = cluster.leader, cluster.followers[0]
+    follower.disk.write_seconds = 2.0
+    while follower.node.snapshots._running is None:
+        cluster.result(put(leader, "/key", "old"))
+    follower.disk.write_seconds = 0.0
+    cluster.network.cut.add((leader.member_id, follower.member_id))
+    for _ in range(30):
+        cluster.result(put(leader, "/key", "new"))
+    cluster.network.cut.clear()
+    cluster.run_until(lambda: value_or_none(follower, "/key") == "new")
+    installed, snapshots = follower.disk.snapshot, follower.node.snapshots
+    assert snapshots._running is not None
+    cluster.run_until(lambda: snapshots._running is None)
+    assert follower.disk.snapshot == installed
+    assert snapshots.newest == installed[0]
+
+
+def test_later_snapshot_also_waits_until_the_wal_has_its_entries():
+    cluster = FakeCluster(3, snapshot_count=10).start()
+    leader, follower = cluster.leader, cluster.followers[0]
+    while follower.disk.snapshot is None:
+        cluster.result(put(leader, "/key", "old"))
+    follower.disk.sync_seconds = 5.0
+    for _ in range(15):
+        cluster.result(put(leader, "/key", "new"))
+    cluster.run(1.0)
+    assert value_of(follower, "/key") == "new"
+    assert follower.node.snapshots.newest.index <= follower.node.driver.raft.log.stable
+
+
 @pytest.mark.slow
 def test_snapshot_that_ran_out_of_space_is_retried_with_backoff(log_lines):
     """The free space does not reflect a quota, so only a write can detect one."""
@@ -718,6 +750,52 @@ def test_forwarded_proposal_without_a_request_id_is_a_peer_error():
                 Propose(leader.member_id, 2, 0, (proposal,))
             )
     assert leader.fatal == []
+
+
+@pytest.mark.source_only("patches a constant")
+def test_write_that_is_committed_but_not_applied_is_not_proposed_again(monkeypatch):
+    """It arrives in one batch with an earlier write and an entry of a later term."""
+    cluster = FakeCluster(3).start()
+    leader, (origin, successor) = cluster.leader, cluster.followers
+    cluster.run(1.0)
+    cluster.network.lost = lambda message: message.to == origin.member_id
+    cluster.result(put(leader, "/earlier", "1"))
+    write = put(origin, "/a", "1")
+    cluster.run_until(lambda: value_or_none(successor, "/a") == "1")
+    index = successor.v2.index
+    cluster.result(leader.node.leadership.transfer(successor.member_id))
+    cluster.run(0.05)
+    monkeypatch.setattr(driver, "APPLY_SECONDS", 0)  # One entry per iteration.
+    cluster.network.lost = lambda _: False
+    assert isinstance(cluster.result(write), AppliedResult)
+    cluster.run(1.0)
+    assert successor.v2.index == index
+
+
+def test_write_that_is_resent_during_a_leadership_transfer_is_applied_once():
+    cluster = FakeCluster(3).start()
+    leader, (origin, target) = cluster.leader, cluster.followers
+    cluster.run(1.0)
+    cluster.network.cut.add((leader.member_id, target.member_id))
+    transfer = leader.node.leadership.transfer(target.member_id)
+    cluster.run_until(lambda: leader.node.driver.raft.is_transferring_leadership)
+    body = encode_command(Command(Op.SET, "/a", "1"))
+    request = EntryRequest("v2", RequestId(origin.member_id, 1), 0, body)
+    proposals = ((EntryKind.NORMAL, encode_request(request)),)
+    index = leader.v2.index
+    for is_resent in (False, True):
+        leader.node.peer_events.message_received(
+            Propose(
+                leader.member_id,
+                origin.member_id,
+                leader.node.term,
+                proposals,
+                is_resent,
+            )
+        )
+    cluster.result(transfer)
+    cluster.run(1.0)
+    assert leader.v2.index == index + 1
 
 
 def test_snapshot_received_from_a_leader_of_an_earlier_term_is_deleted():

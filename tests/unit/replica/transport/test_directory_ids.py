@@ -58,6 +58,29 @@ def test_data_directory_id_is_not_checked_before_its_member_has_published_it():
     assert not RawPeerClient(cluster, cluster.members[0]).hello().closed
 
 
+def test_dialer_that_expects_another_data_directory_cannot_stop_a_member_with_peers():
+    cluster = published_cluster()
+    one = cluster.members[0]
+    RawPeerClient(cluster, one).hello(member=7, expected_folder=directory_id_of(3))
+    assert one.events.bootstrapped_reports == []
+
+
+def test_every_connection_from_another_data_directory_closes_once_the_id_is_known():
+    cluster = TransportCluster()
+    one, two = cluster.members
+    one.set_known_peers(two).transport.start()
+    purpose = ConnectionPurpose.SNAPSHOT.value
+    clients = [
+        RawPeerClient(cluster, one).hello(purpose=purpose, folder=directory_id_of(3))
+        for _ in range(2)
+    ]
+    assert not any(client.closed for client in clients)
+    one.apply_publish(2, directory_id_of(2))
+    one.set_known_peers(two)
+    cluster.run(0.1)
+    assert all(client.closed for client in clients)
+
+
 def test_member_connects_back_to_a_peer_whose_data_directory_id_it_cannot_verify():
     cluster = TransportCluster()
     one, two = cluster.members

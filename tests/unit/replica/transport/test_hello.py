@@ -37,6 +37,24 @@ def test_unauthenticated_peer_cannot_change_the_raft_term():
     assert one.messages == [vote()]
 
 
+def test_peer_that_has_the_id_of_this_member_is_rejected():
+    cluster = TransportCluster().start()
+    one, _two = cluster.members
+    response = RawPeerClient(cluster, one).hello(member=1).hello_response()
+    assert response["refusal"] == RejectionCode.OTHER_MEMBER.value
+
+
+def test_every_connection_of_a_former_member_is_closed():
+    cluster = TransportCluster().start()
+    one, _two = cluster.members
+    purpose = ConnectionPurpose.SNAPSHOT.value
+    clients = [RawPeerClient(cluster, one).hello(purpose=purpose) for _ in range(2)]
+    assert not any(client.closed for client in clients)
+    one.transport.set_peers({})
+    cluster.run(0.1)
+    assert all(client.closed for client in clients)
+
+
 def test_planted_bug_accepting_every_handshake_is_caught(monkeypatch):
     monkeypatch.setattr(PeerListener, "check_hello", lambda self, hello: None)
     with pytest.raises((AssertionError, KeyError)):

@@ -71,6 +71,18 @@ def test_leaderless_member_stops_only_when_several_peers_say_it_was_removed():
     assert one.removed == ["it is gone"]
 
 
+def test_member_of_five_stops_only_when_three_voters_say_it_was_removed():
+    cluster = FakeCluster(5).start()
+    one, *others = cluster.all()
+    isolate(cluster, one)
+    for stranger in (8, 9):
+        one.node.peer_events.removal_reported(stranger, "it is gone")
+    report_removal(one, *others[:2])
+    assert one.removed == []
+    report_removal(one, others[2])
+    assert one.removed == ["it is gone"]
+
+
 def test_reconnecting_to_a_peer_discards_its_claim_that_this_member_was_removed():
     cluster = FakeCluster(3).start()
     one, *others = cluster.all()

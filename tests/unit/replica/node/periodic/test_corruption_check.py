@@ -112,6 +112,21 @@ def test_single_checksum_mismatch_does_not_stop_a_member():
     assert not any(differing(one).values())
 
 
+def test_half_of_the_voters_and_a_learner_are_not_a_majority(log_lines):
+    cluster = cluster_with_keys(2)
+    leader, (follower,) = cluster.leader, cluster.followers
+    flip_bit(follower)
+    request_check(leader)
+    cluster.run_until(lambda: follower.member_id in differing(leader))
+    cluster.run(1.0)
+    assert errors(log_lines) == []
+    reports = follower.applier.checksums.by_member
+    reports[9] = reports[leader.member_id]  # As a learner's report would.
+    cluster.run(1.0)
+    assert differing(follower)[9]
+    assert errors(log_lines) == []
+
+
 @pytest.mark.slow
 def test_checksum_mismatch_in_a_two_member_cluster_is_only_logged(log_lines):
     cluster = cluster_with_keys(2, state_check_seconds=LONG_PERIOD)

@@ -4,13 +4,15 @@ from types import SimpleNamespace
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import Clock
 
-from kvd.errors import UnavailableReason
-from kvd.raft.messages import EntryKind, Propose
+from kvd.errors import Unavailable, UnavailableReason
+from kvd.raft.messages import Entry, EntryKind, Propose, RaftRole
 from kvd.replica.apply.request import RequestId
 from kvd.replica.interfaces import AppliedResult
 from kvd.replica.node.requests.forwarding_origin import OriginSide
-from kvd.store.membership.feature_level import BOUND_PROPOSALS
+from kvd.replica.node.requests.proposals import BATCH_BYTES_MAX
+from kvd.store.membership.feature_level import BOUND_PROPOSALS, RESENT_PROPOSALS
 from tests.unit.replica.node.proposal_helpers import (
     failure_of,
     make_tracker,
@@ -25,14 +27,31 @@ class Origin:
 
     def __init__(self, feature_level: int = BOUND_PROPOSALS, **limits: int) -> None:
         self.proposals = make_tracker(**limits)
-        self.raft = SimpleNamespace(term=2, propose=lambda batch, bound: True)
+        self.unapplied: list[Entry] = []
+        self.resent: list[bytes] = []
+        self.read: Deferred[int] = Deferred()
+        self.raft = SimpleNamespace(
+            term=2,
+            role=RaftRole.FOLLOWER,
+            leader=1,
+            applied_index=0,
+            log=SimpleNamespace(offset=0, last=0, slice=lambda *_: self.unapplied),
+            propose=lambda batch, bound: True,
+            resend=self.resent.extend,
+        )
         context = SimpleNamespace(
+            clock=Clock(),
+            transport=SimpleNamespace(is_congested=lambda _: False),
             raft=self.raft,
             cluster=SimpleNamespace(feature_level=feature_level),
             settings=SimpleNamespace(election_timeout_seconds=1.0, tick_seconds=0.1),
         )
         self.side = OriginSide(
-            context, self.proposals, None, wake=None, run_guarded=None
+            context,
+            self.proposals,
+            SimpleNamespace(wait_for_read_index=lambda now: self.read),
+            wake=lambda: None,
+            run_guarded=lambda call: call(),
         )
 
     def propose(self, data: bytes) -> Deferred:
@@ -115,3 +134,46 @@ def test_proposal_that_timed_out_is_not_proposed_again(is_known_lost):
     assert failure_of(result).may_take_effect != is_known_lost
     origin.side.requeue_lost(applied_term=4)
     assert not origin.proposals.has_queued_proposals
+
+
+def origin_that_checks_for_lost_writes(*writes: bytes) -> Origin:
+    origin = Origin(feature_level=RESENT_PROPOSALS)
+    for data in writes:
+        origin.propose(data)
+    origin.side.mark_leader_unreachable()
+    origin.side.check_for_lost_writes()
+    return origin
+
+
+def test_only_writes_that_are_in_no_unapplied_entry_are_resent():
+    origin = origin_that_checks_for_lost_writes(b"a", b"b", b"c", b"d")
+    origin.unapplied += [
+        Entry(index=index, term=2, kind=EntryKind.NORMAL, data=data)
+        for index, data in enumerate((b"a", b"c"), 1)
+    ]
+    origin.read.callback(0)
+    assert origin.resent == [b"b", b"d"]
+
+
+def test_write_is_not_resent_if_the_term_changes_during_the_check():
+    """The new leader would not recognize it as a duplicate."""
+    origin = origin_that_checks_for_lost_writes(b"a")
+    origin.raft.term += 1
+    origin.read.callback(0)
+    assert origin.resent == []
+
+
+def test_write_is_not_resent_if_the_check_fails():
+    origin = origin_that_checks_for_lost_writes(b"a")
+    origin.read.errback(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False))
+    assert origin.resent == []
+
+
+def test_write_that_did_not_fit_in_the_batch_is_not_counted_as_sent():
+    origin = Origin(bytes_max=2 * BATCH_BYTES_MAX)
+    proposals = origin.proposals
+    request_id = proposals.next_request_id()
+    proposals.enqueue(request_id, bytes(BATCH_BYTES_MAX), now=0.0)
+    origin.propose(b"next batch")
+    assert proposals.peek_batch() == [b"next batch"]
+    assert not proposals.retained

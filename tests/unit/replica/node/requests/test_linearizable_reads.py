@@ -67,6 +67,29 @@ def test_linearizable_read_waits_until_its_read_index_is_applied(core, reads):
     assert result(read_result) == 6
 
 
+def test_each_read_waits_for_the_read_index_of_its_own_round(core, reads):
+    results = []
+    for index in (5, 8):
+        results.append(reads.wait_for_read_index(now=0.0))
+        reads.start_read_index_round(now=0.0)
+        reads.confirm_read_index(core.requested_contexts[-1], index)
+    release(reads, 7)
+    assert [it.called for it in results] == [True, False]
+
+
+def test_repeated_confirmation_of_a_finished_round_confirms_no_later_read(core, reads):
+    reads.wait_for_read_index(now=0.0)
+    reads.start_read_index_round(now=0.0)
+    (finished,) = core.requested_contexts
+    reads.confirm_read_index(finished, 5)
+    release(reads, 5)
+    later = reads.wait_for_read_index(now=0.0)
+    reads.start_read_index_round(now=0.0)
+    reads.confirm_read_index(finished, 5)
+    release(reads, 5)
+    assert not later.called
+
+
 def test_confirmed_reads_are_postponed_once_the_iterations_cpu_budget_is_used_up(core):
     clock = Clock()
     scheduler = admission_control(clock).scheduler

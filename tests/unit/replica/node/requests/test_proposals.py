@@ -75,6 +75,15 @@ def test_result_of_another_members_request_completes_no_local_proposal():
     assert len(proposals) == 1
 
 
+def test_rejection_of_another_members_request_fails_no_local_proposal():
+    proposals = make_tracker()
+    request_id = proposals.next_request_id()
+    result = wait_for_result(proposals, request_id, now=0.0)
+    error = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
+    proposals.reject(RequestId(8, request_id.sequence), error)
+    assert not result.called
+
+
 def test_withdrawn_proposal_that_has_not_been_sent_is_dropped():
     proposals = make_tracker()
     request_id = proposals.next_request_id()

@@ -61,6 +61,16 @@ def test_leader_rpc_is_resent_to_the_new_leader_after_a_failover():
     assert responses[0] == leader.member_id != responses[1]
 
 
+def test_every_pending_leader_rpc_is_resent_after_a_failover():
+    cluster = FakeCluster(3).start()
+    one, leader = cluster.followers[0], cluster.leader
+    with_leader_rpc(cluster, lambda it, body: Deferred() if it is leader else body)
+    responses = [one.node.rpcs.call_leader("who", body) for body in (b"a", b"b")]
+    cluster.run(0.01)
+    leader.stop()
+    assert [cluster.result(response) for response in responses] == [b"a", b"b"]
+
+
 def test_failed_leader_rpc_is_retried_after_a_delay():
     times = []
 
