@@ -12,7 +12,7 @@ from kvd.frontend.space.quota import watcher_history_bytes_max
 from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.coroutine_calls import with_default_handlers
 from kvd.frontend.v3.kv.service import Keys
-from kvd.frontend.v3.quota_costs import put_cost, txn_cost
+from kvd.frontend.v3.quota_costs import put_cost, put_list_cost, txn_cost
 from kvd.replica.disk_budget import DiskUsage
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.leases import LEASE_BYTES
@@ -284,6 +284,16 @@ def test_alarm_of_another_member_is_cleared_unless_that_member_is_full(
     change(harness, alarm=pb.AlarmRequest(action=1, memberID=8, alarm=2))
     run(harness, PEER_ALARM_SECONDS + 3)
     assert list(harness.v3.alarms) == ([(8, 2)] if is_cleared else [(7, 1), (8, 2)])
+
+
+def test_only_the_alarm_of_the_member_that_has_space_is_cleared():
+    harness = make_harness(100_000, live_bytes=10_000)
+    set_peers(harness, {7: 11_000})
+    harness.quota.start()
+    for member_id in (7, 8):
+        change(harness, alarm=pb.AlarmRequest(action=1, memberID=member_id, alarm=1))
+    run(harness, PEER_ALARM_SECONDS + 3)
+    assert list(harness.v3.alarms) == [(7, 1)]
 
 
 @pytest.mark.parametrize("is_own", [True, False], ids=["own", "of a removed member"])
@@ -610,6 +620,14 @@ def test_quota_cost_of_a_transaction_is_its_larger_branch_including_nested_puts(
     store = V3()
     assert txn_cost(txn, store) == 3 * put_cost(PUT, store) == 3 * (256 + 1001)
     assert txn_cost(pb.TxnRequest(), store) == 0
+
+
+def test_quota_cost_counts_every_nested_transaction_and_every_fast_path_put():
+    put = pb.RequestOp(request_put=PUT)
+    nested = pb.RequestOp(request_txn=pb.TxnRequest(success=[put]))
+    expected = 3 * put_cost(PUT, V3())
+    assert txn_cost(pb.TxnRequest(success=[put, nested, nested]), V3()) == expected
+    assert put_list_cost([(PUT.key, PUT.value, 0)] * 3) == expected
 
 
 def test_in_flight_puts_reserve_quota_even_after_cancellation():

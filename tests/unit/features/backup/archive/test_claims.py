@@ -6,6 +6,7 @@ from kvd.features.backup.archive.claims import (
     ArchiveClaim,
     is_disowned,
     lineage,
+    next_claim_id,
     read_claims,
 )
 
@@ -25,6 +26,18 @@ def test_only_a_claim_that_the_lineage_skips_is_disowned():
     claims = [fourth, third, SECOND, FIRST]
     assert list(lineage(claims)) == [fourth, third, FIRST]
     assert [claim for claim in claims if is_disowned(claim.id, claims)] == [SECOND]
+
+
+def test_disowned_claim_cannot_disown_a_claim_of_the_lineage():
+    rival = ArchiveClaim("0001.00000003.c", FIRST.id, 0xC1D, 30)
+    fourth = ArchiveClaim("0001.00000004.d", SECOND.id, 0xC1D, 40)
+    claims = [fourth, rival, SECOND, FIRST]
+    assert [claim for claim in claims if is_disowned(claim.id, claims)] == [rival]
+
+
+def test_next_claim_sorts_after_every_known_claim():
+    known = [FIRST.id, "0001.00000007.f", SECOND.id]
+    assert next_claim_id(1, known, nonce=0) > max(known)
 
 
 def test_handover_disowns_no_claim_of_the_earlier_generation():

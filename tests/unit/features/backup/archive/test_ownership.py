@@ -9,9 +9,14 @@ from kvd.errors import ArchiveError
 from kvd.features.backup.archive import ownership, schedule
 from kvd.features.backup.archive.claims import DIRECTORY, read_claims
 from kvd.features.backup.archive.planner import RecoveryTarget
-from kvd.features.backup.archive.timelines import archive_exists
+from kvd.features.backup.archive.timelines import (
+    BaseSnapshotWriter,
+    archive_exists,
+    upload_log_entries,
+)
+from kvd.raft.messages import Entry, EntryKind
 from kvd.testing.memory import host
-from tests.unit.features.backup.conftest import MemoryStore, checksum
+from tests.unit.features.backup.conftest import MemoryStore, checksum, read_timelines
 
 
 def assert_does_not_write(live, store):
@@ -133,6 +138,46 @@ def test_cluster_that_went_back_is_advised_to_restore_even_after_it_has_overtake
     live.take_over()
     live.advance(10)
     assert not live.leader.uploader.metrics()["kvd_backup_not_owner"]
+
+
+def stop_and_read_timeline(live, store):
+    live.write()
+    live.advance(1.2)
+    live.cluster.members[0].kill()
+    (timeline,) = read_timelines(store)
+    return timeline
+
+
+def assert_is_not_the_owner_after_a_start(live, store):
+    live.cluster.members[0].start()
+    live.advance(2)
+    assert live.leader.uploader.metrics()["kvd_backup_not_owner"]
+    assert_does_not_write(live, store)
+
+
+def test_other_entries_with_the_same_index_and_term_reveal_another_history(
+    start, store
+):
+    """Two copies of a data directory reach the same term when they start."""
+    live = start()
+    timeline = stop_and_read_timeline(live, store)
+    index, term = timeline.last.log_index + 1, timeline.last.term + 1
+    position = timeline.last._replace(log_index=index, term=term)
+    entries = [Entry(index, term, EntryKind.NORMAL, b"of the other copy")]
+    upload_log_entries(store, timeline.name, timeline.chain[-1], entries, position)
+    assert_is_not_the_owner_after_a_start(live, store)
+
+
+def test_timeline_without_a_base_snapshot_reveals_another_history(start, store):
+    live = start()
+    last = stop_and_read_timeline(live, store).last
+    first = last._replace(elapsed_ms=last.elapsed_ms + 1000)
+    base = BaseSnapshotWriter(store, first, cluster_id=1, nonce=0)
+    index, term = last.log_index + 1, last.term + 5
+    entries = [Entry(index, term, EntryKind.NORMAL, b"")]
+    position = first._replace(log_index=index, term=term)
+    upload_log_entries(store, base.timeline, base.link, entries, position)
+    assert_is_not_the_owner_after_a_start(live, store)
 
 
 def test_restarted_cluster_starts_a_new_archive_at_an_empty_url(start, store):

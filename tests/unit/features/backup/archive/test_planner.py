@@ -47,6 +47,16 @@ def test_timeline_that_outlasts_many_abandoned_ones_is_found(store, target):
     assert plan_restore(store, target).routes[0].timeline.name == old
 
 
+def test_furthest_of_several_timelines_that_outlast_the_newest_is_found(store):
+    add_timeline(store, [at(it) for it in range(20)])
+    furthest = add_timeline(store, [at(it) for it in range(1, 30)])
+    for start in (2, 4, 6):
+        add_timeline(store, [at(start), at(start + 1)])
+    plan = plan_restore(store)
+    assert [route.timeline.name for route in plan.routes] == [furthest]
+    assert plan.highest.revision == 29
+
+
 def test_start_of_an_idle_timeline_is_found_although_it_is_not_listed_first(store):
     spans = (
         range(50, 91),
@@ -77,6 +87,17 @@ def test_revision_that_occurs_before_and_after_a_handover_is_ambiguous(store):
     with pytest.raises(ArchiveError, match="different histories"):
         plan_restore(store, RecoveryTarget("revision", 4))
     assert [route.timeline.name for route in plan_restore(store).routes] == [new]
+
+
+def test_revision_is_ambiguous_even_if_its_first_two_timelines_agree(store):
+    for start in (1, 2):
+        add_timeline(store, [at(it) for it in range(start, 6)])
+    handover = ArchiveClaim("0002.00000002.b", CLAIM.id, 2, 6000)
+    store.put(DIRECTORY, handover.name, b"")
+    positions = [at(it + 4, index=it, claim=handover.id) for it in range(3, 8)]
+    add_timeline(store, positions, cluster_id=2)
+    with pytest.raises(ArchiveError, match="different histories"):
+        plan_restore(store, RecoveryTarget("revision", 4))
 
 
 def test_each_timeline_that_covers_a_time_is_a_route_and_the_newest_is_first(store):

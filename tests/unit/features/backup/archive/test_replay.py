@@ -5,7 +5,7 @@ from datetime import datetime
 
 import pytest
 
-from kvd.client.v3 import prefix
+from kvd.client.v3 import Put, prefix
 from kvd.errors import ArchiveError
 from kvd.features.backup.archive.claims import DIRECTORY, NO_CLAIM, ArchiveClaim
 from kvd.features.backup.archive.planner import RecoveryTarget
@@ -43,6 +43,15 @@ def test_restore_can_stop_just_before_a_mass_delete_in_the_middle_of_a_log_segme
         RecoveryTarget("revision", revision),
     ):
         assert checksum(store.recover(target)) == expected
+
+
+def test_restore_completes_a_delete_that_is_applied_in_several_steps(start, store):
+    live = start()
+    for batch in range(6):
+        live.run(live.v3.txn(then=[Put(f"key/{batch}/{n}", "") for n in range(100)]))
+    live.run(live.v3.delete(prefix("key")))
+    live.advance(1.2)
+    assert checksum(store.recover()) == checksum(live.leader)
 
 
 def test_timestamps_from_a_fast_clock_do_not_end_a_point_in_time_restore_early(
