@@ -76,6 +76,7 @@ COUNTED = (
     "lease_revoked",
     "lease_abandoned",
     "lease_key_attached",
+    "lease_checkpoint",
     "upgrade",
     "downgrade",
     "upgrade_required",
