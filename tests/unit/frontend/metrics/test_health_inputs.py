@@ -16,8 +16,11 @@ from tests.unit.frontend.admission.member import Member, response_of
 
 def test_every_readiness_check_is_a_metric_that_the_health_checks_know():
     member = Member()
-    # This adds the one optional check, without the thread that hashes the password.
+    # Add the optional checks, without autopilot or the thread that hashes the password.
     object.__setattr__(member.site.member.config, "root_password_file", "password")
+    object.__setattr__(
+        member.site.member, "describe_cluster_problem", lambda: "a rival"
+    )
     client = Client(member).send("GET /readyz?verbose HTTP/1.1\r\nHost: k\r\n\r\n")
     member.settle()
     results = re.findall(r"\[(.)\](\w+)", response_of(client).body.decode())
