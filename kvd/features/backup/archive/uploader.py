@@ -594,7 +594,7 @@ class Uploader:
                 self._clock.seconds(), may_be_complete=base.may_be_complete
             )
             raise
-        await self._extend_old_timeline(cursor, position.log_index)
+        await self._extend_old_timeline(cursor, position)
         if cursor is not self._next:
             return
         _log.info("started backup timeline {name}", name=base.timeline)
@@ -605,17 +605,23 @@ class Uploader:
         self._synced_at = max(now, self._synced_at)
         self._schedule.base_uploaded()
 
-    async def _extend_old_timeline(self, upcoming: UploadCursor, index: int) -> None:
+    async def _extend_old_timeline(
+        self, upcoming: UploadCursor, base: Position
+    ) -> None:
         """
         Bring the old timeline up to date, so that no gap remains before the new one.
 
-        :param index: the index of the new base snapshot.
+        :param base: the position of the new base snapshot.
         """
         deadline = self._clock.seconds() + SWITCH_SECONDS_MAX
         while self._current and upcoming is self._next:
             await self._run_sync()  # This reports a failure, and does not raise it.
             old = self._current
-            if not old or old.is_broken or old.tip.position.log_index >= index:
+            if not old or old.is_broken:
+                return
+            # An idle timeline has every entry, but does not cover the time since then.
+            tip = old.tip.position
+            if tip.log_index >= base.log_index and tip.elapsed_ms >= base.elapsed_ms:
                 return
             if self._clock.seconds() >= deadline:
                 _log.warn(

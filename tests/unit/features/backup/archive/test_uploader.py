@@ -185,6 +185,26 @@ def test_failed_upload_during_the_switch_to_a_new_timeline_leaves_no_gap(
     assert checksum(store.recover(RecoveryTarget("time_ns", between))) == expected
 
 
+def test_failed_upload_during_the_switch_of_an_idle_cluster_leaves_no_gap(
+    start, store, monkeypatch
+):
+    live = start()
+    (old,) = read_timelines(store)
+    live.write(1, "first")
+    live.advance(20)
+    between, expected = live.now(), checksum(live.leader)
+    live.advance(20)
+    reject_uploads_to(store, old.name)
+    with monkeypatch.context() as patch:
+        patch.setattr(schedule, "TIMELINE_LINKS_MAX", 0)
+        while len(read_timelines(store)) == 1:
+            live.advance(0.1)
+    live.advance(2)
+    del store.put
+    live.advance(20)
+    assert checksum(store.recover(RecoveryTarget("time_ns", between))) == expected
+
+
 def test_timeline_that_accepts_no_upload_is_still_replaced(start, store, monkeypatch):
     live = start()
     (old,) = read_timelines(store)
