@@ -20,8 +20,8 @@ readiness changes, because only the operator knows which data to keep.
   clusters that start at the same moment can therefore both stay unready.
 * A peer that has already failed the check makes nobody yield. The members of the
   cluster that is serving can therefore restart beside it.
-* The check passes again only when the rival has joined this cluster, or is no longer a
-  configured peer. Its silence is not enough, or each of its restarts would send the
+* The check passes again only when the rival has joined this cluster. Neither its
+  silence nor its absence from DNS is enough, or each of its restarts would send the
   clients to the other store. For the same reason, the rivals are stored on disk.
 * Only configured peers with the shared key count, so a stranger has no influence.
 """
@@ -101,14 +101,16 @@ class SingleClusterCheck:
         return (
             f"this member's data belongs to another cluster than that of {names}. "
             "Choose the cluster to keep, and give each member of the other one an "
-            "empty data directory (docs/operations/autopilot.rst, Data of two clusters)"
+            "empty data directory. If the other one is gone for good, delete "
+            f"{self._path} and restart this member "
+            "(docs/operations/autopilot.rst, Data of two clusters)"
         )
 
     async def run(self) -> None:
         """Survey the configured peers until all are members of this cluster."""
+        await self._load_rivals()
         # Of two clusters that start together, the later one then sees the other.
         await self._member.node.when_ready()
-        await self._load_rivals()
         while True:
             before = dict(self._rivals)
             is_complete = await self._survey()
@@ -130,14 +132,19 @@ class SingleClusterCheck:
             if isinstance(report, str):
                 continue
             if self._is_in_this_cluster(report):
-                self._confirmed.add(url)
+                self._confirm(url, report.record.name)
             elif self._takes_precedence(report):
                 self._rivals[url] = report.record.name
-        unconfirmed = responses.keys() - self._confirmed
+        return responses.keys() <= self._confirmed and not self._rivals
+
+    def _confirm(self, url: str, name: str) -> None:
+        """Record a member of this cluster, which may have replaced a rival."""
+        self._confirmed.add(url)
         self._rivals = {
-            url: name for url, name in self._rivals.items() if url in unconfirmed
+            rival_url: rival_name
+            for rival_url, rival_name in self._rivals.items()
+            if rival_url != url and rival_name != name
         }
-        return not unconfirmed
 
     def _is_in_this_cluster(self, peer: StatusReport) -> bool:
         # force-new-cluster keeps the cluster ID, and removes all other members.

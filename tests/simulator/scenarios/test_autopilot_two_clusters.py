@@ -213,12 +213,37 @@ def test_old_cluster_stays_unready_while_the_peer_lookup_fails(lookup):
     assert ever_ready(cluster, 3 * RECHECK_SECONDS) == {new}
 
 
-def test_old_cluster_becomes_ready_once_its_rival_is_no_longer_a_peer(lookup):
+def test_old_cluster_stays_unready_while_the_lookup_omits_its_rival(lookup):
     cluster, new, old = grown_onto_old_volumes()
     switch_off(new)
     lookup.missing.add(new.peer_url)
-    cluster.run(3 * RECHECK_SECONDS)
-    assert ready(cluster) == old
+    assert not ever_ready(cluster, 3 * RECHECK_SECONDS)
+    lookup.missing.clear()
+    new.attach(new.new_volume())
+    new.start()
+    assert_one_ready_cluster(cluster, old[0].parts.identity.cluster_id)
+
+
+def test_rival_can_be_replaced_under_its_name_at_another_address():
+    cluster, new, old = reinstalled_as_one()
+    replacement = cluster.machines[3]
+    for machine in old:
+        machine.options = {"autopilot_peers": (replacement.peer_url,)}
+    start(*old)
+    assert ever_ready(cluster, 6) == {new}
+    switch_off(new)
+    replacement.options = {"name": new.name, "initial_cluster_state": "existing"}
+    replacement.start()
+    assert_one_ready_cluster(cluster, old[0].parts.identity.cluster_id)
+
+
+def test_restarted_member_is_held_back_before_it_has_a_leader():
+    """As an undecided leader, it would make a starting rival yield."""
+    cluster, _, old = grown_onto_old_volumes()
+    switch_off(*old)
+    old[0].start()
+    cluster.run(1)
+    assert "another cluster" in problem_of(old[0])
 
 
 @pytest.mark.parametrize("delay_seconds", [0, 0.5, 1, 1.5, 2, 4])
