@@ -114,7 +114,7 @@ def enlarge_the_claims(release):
     }
     path = "/apis/storage.k8s.io/v1/storageclasses"
     assert release.api.request("POST", path, storage_class)
-    selector = ("-l", "app.kubernetes.io/instance=kvd")
+    selector = ("-l", "app.kubernetes.io/name=kvd,app.kubernetes.io/instance=kvd")
     patch = '{"spec": {"resources": {"requests": {"storage": "8Gi"}}}}'
     claims = release.kubectl("get", "pvc", *selector, "-o", "name").split()
     assert len(claims) == 3

@@ -223,3 +223,19 @@ def test_generated_secret_is_protected_from_helm_and_from_argo_cd():
         "helm.sh/resource-policy": "keep",
         "argocd.argoproj.io/sync-options": "Prune=false",
     }
+
+
+@pytest.mark.parametrize("storage_class", ["null", "", "fast"])
+def test_preflight_expects_the_volumes_that_the_same_values_record(storage_class):
+    objects = render(f"persistence.storageClass={storage_class}")
+    (job,) = (it for (_, name), it in objects.items() if name.endswith("-preflight"))
+    target = json.loads(job["spec"]["template"]["spec"]["containers"][0]["args"][1])
+    recorded = objects["ConfigMap", "kvd-state"]["data"]["persistence"]
+    assert target["persistence"] == recorded
+
+
+def test_chart_can_have_a_version_with_a_commit_as_in_flux(namespace, tmp_path):
+    run("helm", "package", CHART, "--version=1.2.3+0123abcd", "--destination", tmp_path)
+    (package,) = tmp_path.iterdir()
+    assert "STATUS: deployed" in deploy(namespace, BASE, package)
+    assert "cannot change" in deploy(namespace, f"{BASE},fullnameOverride=a", package)

@@ -629,7 +629,12 @@ def test_backup_continues_after_a_move_to_tls_and_to_another_domain(
         assert "matches the cluster" in release.kvctl("backup", "verify", archive)
         saved.write_text(release.helm("get", "values", "kvd", "-o", "yaml"))
         release.helm("uninstall", "kvd", "--wait")
-        release.kubectl("delete", "pvc", "-l", "app.kubernetes.io/instance=kvd")
+        release.kubectl(
+            "delete",
+            "pvc",
+            "-l",
+            "app.kubernetes.io/name=kvd,app.kubernetes.io/instance=kvd",
+        )
         values += f",backup.restoreFrom={archive}"
         release.helm("install", "kvd", CHART, "--wait", "-f", saved, "--set", values)
         release.settle(3)

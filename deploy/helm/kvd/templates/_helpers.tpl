@@ -36,7 +36,7 @@ kvd-role: read-replica
 {{ include "kvd.releaseLabels" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." }}
 {{- end }}
 
 {{/* An object's metadata. The argument lists the context and the suffix of its name. */}}
@@ -66,7 +66,7 @@ The argument lists the context and the result of a lookup.
 
 {{/* The values of the claims, which the preflight hook compares with the deployed ones. */}}
 {{- define "kvd.persistence" -}}
-size={{ .Values.persistence.size }},storageClass={{ .Values.persistence.storageClass }}
+size={{ .Values.persistence.size | default "" }},storageClass={{ .Values.persistence.storageClass | default "" }}
 {{- end }}
 
 {{/* The DNS domain of the pods. */}}
