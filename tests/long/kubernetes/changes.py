@@ -118,8 +118,7 @@ def enlarge_the_claims(release):
     patch = '{"spec": {"resources": {"requests": {"storage": "8Gi"}}}}'
     claims = release.kubectl("get", "pvc", *selector, "-o", "name").split()
     assert len(claims) == 3
-    for claim in claims:
-        release.kubectl("patch", claim, "--patch", patch)
+    release.kubectl("patch", "--patch", patch, *claims)
     forget = '{"data": {"persistence": null}}'
     release.kubectl("patch", "configmap", "kvd-state", "--patch", forget)
     release.kubectl("delete", "statefulset", *selector, "--cascade=orphan")
