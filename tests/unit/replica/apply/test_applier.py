@@ -361,6 +361,23 @@ def test_snapshot_restores_all_state_machines(machines):
     assert isinstance(rejected.value, RejectedChange)
 
 
+def test_snapshot_replaces_every_outdated_field_of_the_cluster_state(machines):
+    def advance(step):
+        removed = machines.record(step).member_id
+        machines.change(ConfigChange(ConfigChangeKind.REMOVE, removed))
+        machines.cluster.archive_claims = (f"claim {step}",)
+        machines.cluster.ceiling_offset = 1000 * step
+
+    machines.bootstrap(4)
+    advance(1)
+    lagging = machines.restarted()
+    advance(2)
+    run_to_completion(lagging.applier.prepare_restore(machines.applier.snapshot()))()
+    assert list(lagging.cluster.snapshot().chunks) == list(
+        machines.cluster.snapshot().chunks
+    )
+
+
 def test_state_checksum_ignores_writes_applied_while_it_is_being_computed(machines):
     machines.set("/k", "1")
     copy, captured = machines.restarted(), machines.applier.checksum()

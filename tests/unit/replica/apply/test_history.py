@@ -36,6 +36,21 @@ def test_snapshot_without_marks_says_nothing_about_the_entries_that_it_covers(ma
     assert not restarted.applier.history.differs_from(complete)
 
 
+@pytest.mark.parametrize("has_marks", [True, False], ids=["current", "older release"])
+def test_lagging_member_agrees_with_the_others_after_a_snapshot(machines, has_marks):
+    """The member's own marks lack the elections that it has missed."""
+    machines.bootstrap()
+    elect(machines)
+    lagging = machines.restarted()
+    index = elect(machines, b"87654321")
+    complete = machines.applier.history
+    if not has_marks:
+        machines.cluster.history = History()
+    run_to_completion(lagging.applier.prepare_restore(machines.applier.snapshot()))()
+    assert not lagging.applier.history.differs_from(complete)
+    assert lagging.applier.history == (complete if has_marks else History(index, index))
+
+
 def test_checksum_is_that_of_a_release_without_marks(machines, make_machines):
     older = make_machines()
     for member, nonce in ((machines, NONCE), (older, b"")):
