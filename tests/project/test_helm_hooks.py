@@ -2,6 +2,7 @@
 
 import socket
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -45,6 +46,11 @@ def pods(states, metrics=(), *, cluster_id="1"):
         for ordinal, state in enumerate(states)
         if state not in "x-"
     }
+
+
+def with_pod(reports, ordinal, others):
+    """Replace the report of one pod with the one that it has in ``others``."""
+    return reports | {ordinal: others[ordinal]}
 
 
 def change_problem(target, pods, deployed_size=3):
@@ -131,6 +137,50 @@ def test_preflight_rejects_an_image_below_the_feature_level(states):
     assert "feature level 8, but this image supports only level 7" in problem
 
 
+@pytest.mark.parametrize("ordinal", range(3))
+def test_preflight_believes_the_highest_feature_level_that_a_pod_reports(ordinal):
+    reports = with_pod(pods("vvv", {"kvd_feature_level": 7}), ordinal, pods("vvv"))
+    assert "level 8" in str(change_problem(target(3, feature_level=7), reports))
+
+
+def test_preflight_takes_no_feature_level_from_an_empty_pod():
+    assert "level 8" in str(change_problem(target(3, feature_level=7), pods("evv")))
+
+
+@pytest.mark.parametrize("ordinal", range(3))
+def test_preflight_counts_a_voter_that_only_one_pod_knows(ordinal):
+    reports = with_pod(pods("vvv"), ordinal, pods("vvvxx"))
+    assert "removing kvd-3, kvd-4" in str(change_problem(target(3), reports, 5))
+
+
+@pytest.mark.parametrize("ordinal", range(3))
+def test_preflight_rejects_resizing_while_one_pod_lacks_autopilot(ordinal):
+    reports = with_pod(pods("VVV"), ordinal, pods("VVV", {"kvd_cluster_size": 0}))
+    assert "needs autopilot" in str(change_problem(target(5), reports))
+
+
+@pytest.mark.parametrize(
+    ("reports", "environ", "reason"),
+    [
+        (pods("VVV", {"kvd_feature_level": NEWEST}), {}, None),
+        (pods("VVV", {"kvd_feature_level": NEWEST + 1}), {}, "supports only level"),
+        (pods("VVV"), {"DEPLOYED_PERSISTENCE": "size=1Gi"}, "Enlarge the volumes"),
+        (pods("xxxxx"), {"DEPLOYED_SIZE": "5"}, "with replicaCount=5 first"),
+        (pods("???"), {}, "do not respond"),
+    ],
+    ids=["safe", "old image", "other volumes", "fewer pods", "size not recorded"],
+)
+def test_preflight_judges_by_its_image_and_the_deployed_release(
+    reports, environ, reason, monkeypatch
+):
+    monkeypatch.setattr(hooks, "query_pods", lambda _: reports)
+    monkeypatch.setattr(hooks, "option_problem", lambda _: None)
+    for name, value in {"KVD_INITIAL_CLUSTER_STATE": "new", **environ}.items():
+        monkeypatch.setenv(name, value)
+    with pytest.raises(SystemExit, match=reason) if reason else nullcontext():
+        hooks.preflight(target(3, feature_level=sys.maxsize))
+
+
 def test_preflight_rejects_other_volumes_unless_the_deployed_ones_are_unknown():
     assert hooks.persistence_problem(target(3), "size=8Gi") is None
     assert hooks.persistence_problem(target(3), None) is None
@@ -174,6 +224,22 @@ def test_helm_test_requires_the_ready_voters_of_one_cluster():
     assert "expected 3 voters" in health_problem(target(3), pods("VVL"))
     split = healthy | {2: pods("VVV", cluster_id="2")[2]}
     assert "different clusters" in health_problem(target(3), split)
+
+
+@pytest.mark.parametrize("ordinal", range(3))
+@pytest.mark.parametrize(
+    ("others", "reason"),
+    [
+        (pods("VVVx", {"kvd_cluster_size": 3}), "expected 3 voters"),
+        (pods("VVV", {"kvd_cluster_size": 5}), "not ready: kvd-3, kvd-4"),
+        (pods("VVV", {'kvd_certificate_days_left{file="cert-file"}': -1}), "expired"),
+        (pods("VVV", BACKUP | {"kvd_backup_failing": 1}), "backup is not working"),
+    ],
+    ids=["voters", "size", "certificate", "backup"],
+)
+def test_helm_test_fails_if_only_one_pod_shows_a_problem(others, reason, ordinal):
+    reports = with_pod(pods("VVV"), ordinal, others)
+    assert reason in str(health_problem(target(3), reports))
 
 
 def test_helm_test_ignores_the_values_of_a_rejected_upgrade():
