@@ -20,6 +20,7 @@ from kvd.replica.storage.contents import read_contents
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.live_view import LiveDataDirView
 from kvd.replica.storage.records import SEGMENT_HEADER_BYTES
+from kvd.replica.storage.recovery import DataKind
 from kvd.replica.storage.snapshots import SnapshotDirectory
 from tests.unit.replica.storage.backup_helpers import run
 from tests.unit.replica.storage.crash_model import RandomWorkload
@@ -619,3 +620,41 @@ def test_wal_writes_into_preallocated_space_during_a_backup_do_not_force_a_retry
     done, _ = back_up_machine(machine, pause=attempts.append)
     assert attempts == []
     assert done.last_index >= 100
+
+
+def test_backup_is_recognized_as_a_copy_of_its_member():
+    machine = with_log()
+    back_up_machine(machine)
+    found = restored(machine).recovered
+    assert (found.kind, found.backup_source) == (DataKind.BACKUP, IDENTITY)
+
+
+@pytest.mark.parametrize(
+    ("has_peers", "kind"),
+    [(False, DataKind.RESTORED_ALONE), (True, DataKind.RESTORED_WITH_PEERS)],
+)
+def test_restored_directory_is_not_mistaken_for_a_backup(has_peers, kind):
+    machine = StorageFixture()
+    create_data_dir_from_snapshot(
+        machine.disk,
+        StorageSettings(data_dir=TARGET),
+        meta=meta_at(5, 2),
+        chunks=[b"state"],
+        identity=NEW,
+        random_bytes=os.urandom,
+        has_peers=has_peers,
+    )
+    found = restored(machine).recovered
+    assert (found.kind, found.backup_source, found.is_restored) == (kind, None, True)
+
+
+def test_members_own_directory_is_neither_a_backup_nor_restored():
+    found = with_log().recovered
+    assert (found.kind, found.is_restored) == (DataKind.MEMBER, False)
+
+
+def test_wal_directory_that_would_hold_the_data_directory_is_rejected():
+    machine = with_log()
+    with pytest.raises(StorageError, match="needs a directory of its own"):
+        back_up_machine(machine, wal="/backups")
+    assert not machine.disk.exists(TARGET)
