@@ -250,6 +250,12 @@ def test_helm_test_passes_with_a_working_backup():
     assert health_problem(target(3, has_backup=True), pods("VVV", BACKUP)) is None
 
 
+def test_helm_test_gives_the_leaders_reason_for_a_backup_without_progress():
+    followers = pods("VVV", BACKUP | {"kvd_backup_lag_seconds": 30})
+    leader = pods("VVV", BACKUP | {"kvd_backup_not_owner": 1})[2]
+    assert "another cluster" in health_problem(target(3), followers | {2: leader})
+
+
 def test_helm_test_fails_if_the_backup_of_a_rejected_upgrade_was_never_deployed():
     problem = health_problem(target(3, has_backup=True), pods("VVV"))
     assert "runs without backup.url" in problem

@@ -296,6 +296,12 @@ def _certificate_problem(target: Target, pods: Mapping[int, Pod]) -> str | None:
 def _backup_problem(
     target: Target, pods: Mapping[int, Pod], lag_seconds_max: float
 ) -> str | None:
+    # Only the leader knows this reason. Its followers merely report no progress.
+    if any(pod.metric("kvd_backup_not_owner") for pod in pods.values()):
+        return (
+            "the backup is not working, because the archive belongs to another "
+            "cluster (docs/operations/helm.rst, Restore from the backup)"
+        )
     for ordinal, pod in pods.items():
         name = target.pod_names([ordinal])
         lag_seconds = pod.metrics.get("kvd_backup_lag_seconds")
@@ -306,11 +312,6 @@ def _backup_problem(
             )
         if lag_seconds is None:
             continue
-        if pod.metric("kvd_backup_not_owner"):
-            return (
-                "the backup is not working, because the archive belongs to another "
-                "cluster (docs/operations/helm.rst, Restore from the backup)"
-            )
         if (
             pod.metric("kvd_backup_failing")
             or not pod.metric("kvd_backup_last_success_timestamp_seconds")
