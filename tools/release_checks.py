@@ -104,7 +104,11 @@ CHECKS = (
     ),
     Check(
         "helm-values BUILD=native",
-        (*KUBERNETES, "docs/operations/helm.rst"),
+        (
+            *KUBERNETES,
+            "docs/operations/helm.rst",
+            *("tests/support/polling.py", "tests/support/releases.py"),
+        ),
         resources=(TIMELY_CPU,),
     ),
     Check(
