@@ -277,15 +277,18 @@ def test_all_members_unreachable_is_reported_as_lost_quorum():
     assert ("leader", Level.OK) not in levels(unreachable_observation("m1"))
 
 
-def differs(*others):
-    return {f"kvd_state_differs{{To=a{name}}}": 1 for name in others}
+def differs(*others, equals=()):
+    return {
+        f"kvd_state_differs{{To=a{name}}}": int(name in others)
+        for name in (*others, *equals)
+    }
 
 
 def test_member_whose_data_diverges_from_the_majority_is_named():
     """This holds even if the member is down, or claims that the others diverged."""
     accusers = [
-        healthy_observation("m1", metrics=differs("m3")),
-        healthy_observation("m2", metrics=differs("m3")),
+        healthy_observation("m1", metrics=differs("m3", equals=["m2"])),
+        healthy_observation("m2", metrics=differs("m3", equals=["m1"])),
     ]
     for odd in (
         unreachable_observation("m3"),
@@ -301,8 +304,8 @@ def test_learners_do_not_count_toward_the_majority_that_names_a_diverged_member(
     """A learner may have received its snapshot from the member that has diverged."""
     found = messages_by_topic(
         healthy_observation("m1", metrics=differs("m2", "m3")),
-        healthy_observation("m2", metrics=differs("m1", "m4")),
-        healthy_observation("m3", metrics=differs("m1", "m4")),
+        healthy_observation("m2", metrics=differs("m1", "m4", equals=["m3"])),
+        healthy_observation("m3", metrics=differs("m1", "m4", equals=["m2"])),
         healthy_observation(
             member=make_member("m4", learner=True), metrics=differs("m2", "m3")
         ),
@@ -317,6 +320,25 @@ def test_voters_that_all_differ_from_each_other_are_no_majority():
         healthy_observation("m3", metrics=differs("m1", "m2")),
     )
     assert "(m1, m2, m3), and no majority agrees on which" in found["state"]
+
+
+def test_voters_that_were_never_compared_with_each_other_are_no_majority():
+    """Each of the two was down for the check in which the other differed from m3."""
+    found = messages_by_topic(
+        healthy_observation("m1", metrics=differs("m3")),
+        healthy_observation("m2", metrics=differs("m3")),
+        healthy_observation("m3", metrics=differs("m1", "m2")),
+    )
+    assert "(m1, m2, m3), and no majority agrees on which" in found["state"]
+
+
+def test_only_voter_is_a_majority_against_a_diverged_learner():
+    members = (make_member("m1"), make_member("m2", learner=True))
+    found = messages_by_topic(
+        healthy_observation(member=members[0], metrics=differs("m2")),
+        healthy_observation(member=members[1], metrics=differs("m1")),
+    )
+    assert found["state"] == "the data of m2 has diverged from the majority"
 
 
 def test_divergence_without_a_majority_names_all_differing_members():
