@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from twisted.internet.task import Clock
 
-from kvd.net.tls.certificates import CertificateWithKey, revoke
+from kvd.net.tls.certificates import CertificateWithKey, make_ca, revoke
 from kvd.net.tls.settings import TlsSettings
 from tests.unit.net.tls.helpers import NOW, Certificates, TlsSession
 
@@ -64,9 +64,9 @@ class SameNameCa:
         self.certificates.put("home.pem", self.ca.certificate_pem)
         self.certificates.add("host", same_name_certificate(self.ca.key, HOSTS))
 
-    def connect_with(self, client, **settings):
+    def connect_with(self, client, *chain, **settings):
         """Connect with this client certificate, and return what the server received."""
-        self.certificates.add("client", client)
+        self.certificates.add("client", client, *chain)
         clock = Clock()
 
         def port(name, **others):
@@ -102,6 +102,23 @@ def test_each_ca_of_a_bundle_is_trusted_although_they_share_a_name(is_first):
     bundle = (other, home.ca) if is_first else (home.ca, other)
     home.certificates.put("home.pem", b"".join(ca.certificate_pem for ca in bundle))
     assert home.connect_with(same_name_certificate(other.key)) == [b"hello"]
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+@pytest.mark.parametrize(("path_length", "is_trusted"), [(0, False), (1, True)])
+def test_path_length_of_a_ca_is_enforced_although_another_ca_shares_its_name(
+    path_length, is_trusted, is_first
+):
+    """OpenSSL tries only one of the two CAs, which may be the one without a limit."""
+    home = SameNameCa(x509.BasicConstraints(ca=True, path_length=path_length))
+    other = same_name_certificate(
+        None, x509.BasicConstraints(ca=True, path_length=None)
+    )
+    bundle = (home.ca, other) if is_first else (other, home.ca)
+    home.certificates.put("home.pem", b"".join(ca.certificate_pem for ca in bundle))
+    intermediate = make_ca("intermediate CA", now=NOW, days=5, issuer=home.ca)
+    client = home.certificates.issue("client", authority=intermediate)
+    assert bool(home.connect_with(client, intermediate)) is is_trusted
 
 
 @pytest.mark.parametrize(
