@@ -798,6 +798,18 @@ def test_log_is_not_compacted_beyond_the_applied_index():
         member.raft.report_snapshot_saved(meta(4, 1))
 
 
+def test_applied_entries_are_not_compacted_until_they_are_durable():
+    member = start_lone_member((1,))
+    member.saves_at_once = False
+    member.step(append((1, 1), 1, 1, commit=3))
+    assert (member.log.stable, member.raft.applied_index) == (1, 3)
+    member.raft.compact(3)
+    assert member.log.offset == 1
+    member.saved()
+    member.raft.compact(3)
+    assert member.log.offset == 3
+
+
 @pytest.mark.parametrize("index", [0, 1, 2])
 def test_leader_sends_only_a_snapshot_that_its_log_continues(index):
     member = start_lone_member((1, 1, 1), commit=3)
