@@ -5,7 +5,13 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from kvd.errors import Unavailable
-from kvd.raft.messages import ConfigChange, ConfigChangeKind, HardState, RequestVote
+from kvd.raft.messages import (
+    ConfigChange,
+    ConfigChangeKind,
+    HardState,
+    HeartbeatResponse,
+    RequestVote,
+)
 from kvd.replica.interfaces import AppliedResult
 from kvd.replica.node.peers.membership import (
     LEADERLESS_TICKS,
@@ -336,6 +342,34 @@ def test_member_removal_is_acknowledged_once_the_other_members_have_persisted_it
     }
     assert not result.called, "a restarted member would still need its vote"
     assert isinstance(cluster.result(result, seconds=1.0), AppliedResult)
+
+
+def test_member_removal_is_not_acknowledged_together_with_an_earlier_one():
+    cluster = FakeCluster(5).start()
+    leader, (one, other, *_) = cluster.leader, cluster.followers
+    raft, delayed = leader.node.driver.raft, []
+
+    def delay(message) -> bool:
+        """Delay the followers' reports that they have persisted a removal's commit."""
+        if isinstance(message, HeartbeatResponse):
+            delayed.append(message)
+        return isinstance(message, HeartbeatResponse)
+
+    cluster.network.lost = delay
+    first = remove(cluster, one)
+    cluster.run(2 * TICK_SECONDS)
+    reports_of_first = list(delayed)
+    second = remove(cluster, other)
+    cluster.run_until(lambda: len(raft.configuration.voters) == 3)
+    assert not first.called
+
+    for report in reports_of_first:
+        leader.node.peer_events.message_received(report)
+    assert isinstance(cluster.result(first), AppliedResult)
+    assert not second.called, "a restarted member would still need its vote"
+
+    cluster.network.lost = lambda message: False
+    assert isinstance(cluster.result(second), AppliedResult)
 
 
 def test_removed_leader_steps_down_only_once_its_removal_is_durable_on_a_quorum():
