@@ -7,7 +7,13 @@ import pytest
 
 from kvd.errors import ArchiveError
 from kvd.features.backup.archive import ownership, schedule
-from kvd.features.backup.archive.claims import DIRECTORY, read_claims
+from kvd.features.backup.archive.claims import (
+    DIRECTORY,
+    ArchiveClaim,
+    generation_of,
+    next_claim_id,
+    read_claims,
+)
 from kvd.features.backup.archive.planner import RecoveryTarget
 from kvd.features.backup.archive.timelines import (
     BaseSnapshotWriter,
@@ -67,6 +73,25 @@ def test_handover_to_the_owner_changes_nothing_on_any_member(start, store):
     before = read_claims(store)
     assert [live.take_over(member) for member in range(3)] == [200] * 3
     assert read_claims(store) == before
+
+
+def test_former_owner_yields_to_a_handover_that_raced_with_its_own(start, store):
+    """The rival descends from this leader's first claim, but is not its clone."""
+
+    def hand_over(claim_id, parent):
+        claim = ArchiveClaim(claim_id, parent.id, cluster_id=0xBAD, elapsed_ms=0)
+        store.put(DIRECTORY, claim.name, b"kvd-claim 2\n")
+        live.advance(schedule.CLAIM_SECONDS + 1)
+        return claim
+
+    live = start()
+    (first,) = read_claims(store)
+    second = hand_over(next_claim_id(2, [first.id], nonce=0), first)
+    assert live.take_over() == 200
+    own = read_claims(store)[0]
+    rival = hand_over(next_claim_id(generation_of(own.id), [own.id], nonce=0), second)
+    assert read_claims(store)[0] == rival
+    assert_does_not_write(live, store)
 
 
 def test_members_report_an_archive_that_they_do_not_share(start, monkeypatch):
