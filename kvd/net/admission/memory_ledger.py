@@ -497,6 +497,7 @@ class MemoryLedger:
         self._watched: dict[MemoryReservation, None] = {}
         self._sweep_call: IDelayedCall | None = None
         self._is_shedding = False
+        self._has_shedding_backlog = False  # whether its last time slice ran out
         self._released_bytes = 0  # bytes released since the last garbage collection
 
     @property
@@ -508,6 +509,16 @@ class MemoryLedger:
     def is_crowded(self) -> bool:
         """Whether so much memory is in use that busy connections must slow down."""
         return 2 * self.used_bytes > self.budget_bytes
+
+    @property
+    def is_shedding_behind(self) -> bool:
+        """
+        Whether requests arrive faster than they are shed, so that new ones must wait.
+
+        This ends without any client's help. Memory that cannot be shed therefore does
+        not make it true.
+        """
+        return self._has_shedding_backlog and self.used_bytes > 2 * self.budget_bytes
 
     def is_overrun_for(self, flow: Flow, *, is_probe: bool) -> bool:
         """
@@ -687,7 +698,7 @@ class MemoryLedger:
         try:
             is_done = self._shed_for_one_time_slice()
         finally:
-            self._is_shedding = not is_done
+            self._is_shedding = self._has_shedding_backlog = not is_done
         if not is_done:
             self._clock.callLater(0, self._shed)
 

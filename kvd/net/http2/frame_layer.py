@@ -225,14 +225,16 @@ class FrameLayer(FrameSender):
         """
         Return whether request frames, and all input behind them, must stay unread.
 
-        That applies to a busy connection while memory is short, but only if one of its
-        calls will finish without further input. Flow control and lease renewals
-        therefore never wait.
+        That applies to a busy connection while memory is short, but only if memory will
+        be freed without further input: by one of its calls, or by shedding that has
+        fallen behind. Flow control and lease renewals wait only for the latter, without
+        which a client could open streams faster than they are shed.
         """
         flow, busy_bytes = self.flow, self._busy_bytes
-        return (
-            (self.stream_bytes > busy_bytes or flow.reserved_bytes > busy_bytes)
-            and self._ledger.is_crowded
+        if self.stream_bytes <= busy_bytes and flow.reserved_bytes <= busy_bytes:
+            return False
+        return self._ledger.is_shedding_behind or (
+            self._ledger.is_crowded
             and not (flow.transfers or self.renews_leases)
             and self.has_request_in_progress
         )

@@ -80,6 +80,39 @@ def test_unread_responses_on_many_connections_stay_within_the_memory_budget(
     assert waiting.status == 0
 
 
+@pytest.mark.parametrize(
+    ("method", "message", "withheld"),
+    [
+        ("Range", pb.RangeRequest(key=b"a"), 1),
+        ("Watch", pb.WatchRequest(create_request={"key": b"a"}), 0),
+    ],
+    ids=["unfinished requests", "watches"],
+)
+def test_streams_cannot_be_opened_faster_than_they_are_shed(
+    start_member, monkeypatch, method, message, withheld
+):
+    """None of these streams ends by itself, so ordinary backpressure lets them in."""
+    member = start_member(client_memory_bytes=4 * MIB)
+    attacker, victim = member.connect("attacker"), member.connect("victim")
+
+    def seconds():
+        """Shedding a stream takes 0.1 ms, and opening one takes no time."""
+        return member.clock.rightNow + member.admission.events["shed"] / 10_000
+
+    monkeypatch.setattr(member.clock, "seconds", seconds)
+    for _ in range(30):
+        if attacker.client.wire.reading:
+            for _ in range(200):
+                attacker.start(method, message, withheld=withheld)
+        member.iterate()
+    read = victim.start("Range", pb.RangeRequest(key=b"a", serializable=True))
+    member.iterate()
+    member.iterate()
+    assert read.status == 0
+    assert member.admission.events["shed"]
+    assert member.peak_bytes < 3 * member.ledger.budget_bytes
+
+
 def test_transactions_with_only_comparisons_never_enter_the_raft_log(start_member):
     """A7."""
     member = start_member()

@@ -257,6 +257,43 @@ def test_busy_connection_reads_no_new_call_unless_it_renews_leases(
     held.close()
 
 
+def test_busy_connection_waits_for_shedding_only_while_that_is_far_behind(start_member):
+    member = start_member(client_memory_bytes=4 * MIB)
+    client = member.connect("client")
+    client.start("LeaseKeepAlive")
+    member.settle()
+
+    def cancel_slowly(_is_shed):
+        member.clock.rightNow += 0.01
+
+    flood = [member.hoard("flood", MIB // 4) for _ in range(48)]
+    for memory in flood:
+        memory.cancel = cancel_slowly
+    member.iterate()
+    read = pb.RangeRequest(key=b"a", serializable=True)
+    client.start("Watch")  # The connection now holds enough to count as busy.
+    call = client.start("Range", read)
+    member.settle(until=lambda: call.status is not None)
+    assert call.status == 0
+    assert 4 * MIB < member.ledger.used_bytes <= 8 * MIB
+    for memory in flood:
+        memory.close()
+
+
+def test_busy_connection_does_not_wait_for_memory_that_cannot_be_shed(start_member):
+    member = start_member(client_memory_bytes=4 * MIB)
+    client = member.connect("client")
+    client.start("LeaseKeepAlive")
+    client.start("Watch")
+    member.settle()
+    held = member.hoard("other", 12 * MIB)
+    call = client.start("Range", pb.RangeRequest(key=b"a", serializable=True))
+    member.iterate()
+    member.iterate()
+    assert call.status == 0
+    held.close()
+
+
 def test_json_response_on_http2_keeps_one_rendered_chunk_at_a_time(start_member):
     """The tuning guide promises at most 70 KiB, wherever the transfer pauses."""
     member = start_member()
