@@ -497,7 +497,8 @@ class MemoryLedger:
         self._watched: dict[MemoryReservation, None] = {}
         self._sweep_call: IDelayedCall | None = None
         self._is_shedding = False
-        self._has_shedding_backlog = False  # whether its last time slice ran out
+        # Whether the last time slice for shedding ran out before enough was shed.
+        self._has_shedding_backlog = False
         self._released_bytes = 0  # bytes released since the last garbage collection
 
     @property

@@ -227,8 +227,8 @@ class FrameLayer(FrameSender):
 
         That applies to a busy connection while memory is short, but only if memory will
         be freed without further input: by one of its calls, or by shedding that has
-        fallen behind. Flow control and lease renewals wait only for the latter, without
-        which a client could open streams faster than they are shed.
+        fallen behind. Flow control and lease renewals wait only in the second case. If
+        they never waited, a client could open streams faster than they are shed.
         """
         flow, busy_bytes = self.flow, self._busy_bytes
         if self.stream_bytes <= busy_bytes and flow.reserved_bytes <= busy_bytes:
