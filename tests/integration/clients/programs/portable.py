@@ -18,8 +18,10 @@ from contextlib import closing
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
+from types import SimpleNamespace
 
 from twisted.internet import defer, task
+from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.web.client import Agent
 
 from kvd.client import TLS, Limits, aio, recipes, sync, v3
@@ -187,7 +189,12 @@ class Twisted(Asyncio):
         await task.deferLater(self.reactor, seconds)
 
     async def request(self, port):
-        await Agent(self.reactor).request(b"GET", b"http://127.0.0.1:%d/" % port)
+        # The default endpoint resolves even an address in a thread, and reports a
+        # cancellation during that time as a DNSLookupError.
+        endpoint = TCP4ClientEndpoint(self.reactor, "127.0.0.1", port)
+        endpoints = SimpleNamespace(endpointForURI=lambda _: endpoint)
+        agent = Agent.usingEndpointFactory(self.reactor, endpoints)
+        await agent.request(b"GET", b"http://127.0.0.1:%d/" % port)
 
     async def gather(self, *bodies):
         started = [defer.Deferred.fromCoroutine(body()) for body in bodies]
