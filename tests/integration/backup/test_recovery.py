@@ -123,10 +123,13 @@ def run(operator, command):
 def add_one(operator, first, voters):
     """Add the next member, and wait until it is a voter."""
     peers = [f"etcd-{n}=http://127.0.0.1:{n}2380" for n in range(1, voters + 1)]
+    # A restore logs this line too, while it replaces the old members.
+    promoted = f"voters={voters} learners=0"
+    count = first.output().count(promoted)
     run(operator, f"kvctl member add {peers[-1].replace('=', ' ')}")
     flags = f"--initial-cluster-state existing --initial-cluster {','.join(peers)}"
     added = start_member(operator, voters, flags)
-    first.wait_for_output(f"voters={voters} learners=0")
+    until(lambda: first.output().count(promoted) > count, first.output)
     return added
 
 
