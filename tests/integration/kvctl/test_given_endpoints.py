@@ -65,7 +65,8 @@ def test_endpoint_health_prints_the_same_as_etcdctl(stores, flags):
         text=True,
     )
     result = kvctl(address, line)
-    varying = re.compile(r"[\d.]+[mµ]?s\b|[ -]")
+    # In JSON, kvctl escapes the µ of a duration below one millisecond.
+    varying = re.compile(r"[\d.]+(m|µ|\\u00b5)?s\b|[ -]")
     assert result.status == 0
     assert varying.sub("", result.out) == varying.sub("", expected)
 
