@@ -6,7 +6,6 @@ quickly.
 from __future__ import annotations
 
 from typing import NamedTuple
-from urllib.parse import urlsplit
 
 
 class Member(NamedTuple):
@@ -35,5 +34,6 @@ class Member(NamedTuple):
     @property
     def name_or_address(self) -> str:
         """The member's name, or its peer address if it has not started yet."""
-        addresses = (urlsplit(url).netloc for url in self.peer_urls)
+        # urlsplit() rejects some peer URLs that etcd accepts, such as http://[a]:1.
+        addresses = (url.partition("://")[2] for url in self.peer_urls)
         return self.name or next(addresses, self.member_id)

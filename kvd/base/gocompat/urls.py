@@ -57,12 +57,17 @@ def parse_address(url: str) -> UrlAddress:
     """
     Extract a URL's scheme, normalized host and port, without a DNS lookup.
 
-    :raises ValueError: the port is not a number, or the host is malformed.
+    As in etcd, a member's record can have a URL that nobody can dial, such as
+    ``http://a:99999`` or ``http://[a]:1``. Such a URL has no scheme, host or port.
     """
-    parts = urlsplit(url)
+    try:
+        parts = urlsplit(url)
+        port = parts.port
+    except ValueError:
+        return UrlAddress("", "", None)
     # An IPv6 zone, as in [fe80::5%25eth0], starts with an escaped "%" (RFC 6874).
     host = (parts.hostname or "").replace("%25", "%", 1)
-    return UrlAddress(parts.scheme, normalize_ip(host) or host, parts.port)
+    return UrlAddress(parts.scheme, normalize_ip(host) or host, port)
 
 
 def normalize_ip(host: str) -> str:

@@ -48,6 +48,17 @@ def test_cluster_serves_if_all_peer_urls_are_announced_before_the_restarts(clust
         cluster.assert_has_every_write(member)
 
 
+@pytest.mark.parametrize("url", ["http://a:99999", "http://[a]:1"])
+def test_member_survives_a_peer_url_that_cannot_be_dialed(cluster, warnings, url):
+    """etcd accepts these URLs, but Python's parser does not."""
+    member = cluster.members[0]
+    cluster.update_peer_url(member, url)
+    cluster.advance(10)
+    cluster.write(1)
+    cluster.assert_has_every_write(member)
+    assert any(url in line for line in warnings())
+
+
 @pytest.mark.slow
 def test_restarted_member_never_dials_a_replaced_peer_url(cluster):
     moved, restarted, _ = cluster.members

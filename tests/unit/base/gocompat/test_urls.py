@@ -85,6 +85,11 @@ def test_equivalent_urls_parse_to_the_same_scheme_host_and_port(one, other, same
     assert (parse_address(one) == parse_address(other)) is same
 
 
+@pytest.mark.parametrize("url", [shown for _, shown in VALID_URLS], ids=ascii)
+def test_every_accepted_peer_url_can_be_compared(url):
+    assert parse_address(url) != parse_address("http://10.0.0.1:2380")
+
+
 @pytest.mark.parametrize(
     ("host", "address"),
     [("localhost", "127.0.0.1"), ("fd:0::1", "fd::1"), ("a.example", ""), ("", "")],
