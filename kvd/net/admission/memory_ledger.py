@@ -64,6 +64,8 @@ class Stage(Enum):
     RESPONSE = auto()
 
 
+# Memory use above this multiple of the budget means that shedding is not keeping up.
+_OVERRUN_BUDGETS: Final = 2
 _SWEEP_SECONDS: Final = 1.0
 # Maximum time per reactor iteration to spend on canceling requests to free memory.
 _CANCEL_SECONDS: Final = 0.005
@@ -516,10 +518,12 @@ class MemoryLedger:
         """
         Whether requests arrive faster than they are shed, so that new ones must wait.
 
-        This ends without any client's help. Memory that cannot be shed therefore does
-        not make it true.
+        It is true only while the ledger has requests left to shed, so the wait always
+        ends. If memory that cannot be shed counted too, such as writes in the Raft log,
+        a client that holds such memory could keep the others waiting.
         """
-        return self._has_shedding_backlog and self.used_bytes > 2 * self.budget_bytes
+        is_overrun = self.used_bytes > _OVERRUN_BUDGETS * self.budget_bytes
+        return self._has_shedding_backlog and is_overrun
 
     def is_overrun_for(self, flow: Flow, *, is_probe: bool) -> bool:
         """
@@ -528,7 +532,8 @@ class MemoryLedger:
         A site cannot be paused, and may read requests faster than the ledger sheds
         them. Probes have some headroom, since they may share a flood's address.
         """
-        is_overrun = self.used_bytes > (3 if is_probe else 2) * self.budget_bytes
+        budgets_max = _OVERRUN_BUDGETS + 1 if is_probe else _OVERRUN_BUDGETS
+        is_overrun = self.used_bytes > budgets_max * self.budget_bytes
         return is_overrun and flow.principal.reserved_bytes > 0
 
     def reserve(
