@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from urllib.parse import unquote, urlsplit
+from urllib.parse import unquote
 
+from kvd.base.gocompat.url_parts import split_url
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.health.findings import Finding, finding_factories_for_topic
 from kvd.health.member import Member
@@ -25,13 +26,10 @@ def advertised_hosts(members: Sequence[Member]) -> list[str]:
 
 
 def host_of(url: str) -> str:
-    """Return a URL's host, or an empty string for a Unix socket or an invalid URL."""
-    try:
-        parts = urlsplit(url)
-        host = unquote(parts.hostname or "")  # An IPv6 zone starts with "%25".
-        return host if parts.scheme in {"http", "https"} else ""
-    except ValueError:
-        return ""
+    """Return a URL's host, or an empty string if it is not an HTTP or HTTPS URL."""
+    parts = split_url(url)
+    host = unquote(parts.host)  # An IPv6 zone starts with "%25".
+    return host if parts.scheme in {"http", "https"} else ""
 
 
 def check_host_names(

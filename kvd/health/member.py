@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from kvd.base.gocompat.url_parts import split_url
+
 
 class Member(NamedTuple):
     """
@@ -34,6 +36,5 @@ class Member(NamedTuple):
     @property
     def name_or_address(self) -> str:
         """The member's name, or its peer address if it has not started yet."""
-        # urlsplit() rejects some peer URLs that etcd accepts, such as http://[a]:1.
-        addresses = (url.partition("://")[2] for url in self.peer_urls)
+        addresses = (split_url(url).address for url in self.peer_urls)
         return self.name or next(addresses, self.member_id)

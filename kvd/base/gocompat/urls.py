@@ -11,7 +11,9 @@ import ipaddress
 import re
 from collections.abc import Sequence
 from typing import NamedTuple
-from urllib.parse import quote, unquote_to_bytes, urlsplit
+from urllib.parse import quote, unquote_to_bytes
+
+from kvd.base.gocompat.url_parts import split_url
 
 # The maximum total length of one member's peer URLs. It is limited because they are
 # included in every copy of the member list.
@@ -54,20 +56,11 @@ class UrlAddress(NamedTuple):
 
 
 def parse_address(url: str) -> UrlAddress:
-    """
-    Extract a URL's scheme, normalized host and port, without a DNS lookup.
-
-    As in etcd, a member's record can have a URL that nobody can dial, such as
-    ``http://a:99999`` or ``http://[a]:1``. Such a URL has no scheme, host or port.
-    """
-    try:
-        parts = urlsplit(url)
-        port = parts.port
-    except ValueError:
-        return UrlAddress("", "", None)
+    """Extract any URL's scheme, normalized host and port, without a DNS lookup."""
+    parts = split_url(url)
     # An IPv6 zone, as in [fe80::5%25eth0], starts with an escaped "%" (RFC 6874).
-    host = (parts.hostname or "").replace("%25", "%", 1)
-    return UrlAddress(parts.scheme, normalize_ip(host) or host, port)
+    host = parts.host.replace("%25", "%", 1)
+    return UrlAddress(parts.scheme, normalize_ip(host) or host, parts.port)
 
 
 def normalize_ip(host: str) -> str:

@@ -8,7 +8,6 @@ import shutil
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, TypeVar
-from urllib.parse import urlsplit
 
 import attrs
 from twisted.internet.task import deferLater
@@ -16,6 +15,7 @@ from twisted.logger import Logger
 
 from kvd.base.atomic_file import replace_file
 from kvd.base.disk import RealDisk
+from kvd.base.gocompat.url_parts import split_url
 from kvd.base.reactor import Reactor
 from kvd.bootstrap.directories import storage_settings
 from kvd.config import Config
@@ -47,7 +47,7 @@ _T = TypeVar("_T")
 
 def _addresses(urls: Iterable[str]) -> set[str]:
     """Return each URL's host and port, which stay the same when TLS is turned on."""
-    return {urlsplit(url).netloc for url in urls}
+    return {split_url(url).address for url in urls}
 
 
 @attrs.define(eq=False)

@@ -6,7 +6,6 @@ import os
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from typing import Final
-from urllib.parse import urlsplit
 
 import attrs
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
@@ -15,6 +14,7 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from kvd.base.atomic_file import replace_file
 from kvd.base.class_logger import ClassLogger
 from kvd.base.disk import RealDisk
+from kvd.base.gocompat.url_parts import split_url
 from kvd.base.process.key_files import read_key_file
 from kvd.base.reactor import Reactor
 from kvd.config import Config
@@ -43,7 +43,7 @@ def handshakes_max(config: Config) -> int:
 
 def _count_https_urls(config: Config) -> int:
     urls = config.client_urls + config.listen_peer_urls + config.listen_metrics_urls
-    return sum(urlsplit(url).scheme == "https" for url in urls)
+    return sum(split_url(url).scheme == "https" for url in urls)
 
 
 @attrs.define(eq=False, slots=False)
@@ -164,7 +164,7 @@ class TlsManager:
         :param seconds: the TCP connection timeout, which excludes the handshake.
         :raises ValueError: the URL is invalid.
         """
-        if urlsplit(url).scheme != "https":
+        if split_url(url).scheme != "https":
             return endpoint(self._reactor, url, seconds=seconds)
         trusted = self.peer.settings.trusted_ca_file
         domain = "" if trusted else self._config.discovery_srv
@@ -241,4 +241,4 @@ class TlsManager:
 
 def _host_of(url: str) -> str:
     """Return a URL's host as it appears in certificates, without an IPv6 zone."""
-    return (urlsplit(url).hostname or "").partition("%")[0]
+    return split_url(url).host.partition("%")[0]

@@ -150,3 +150,24 @@ def test_drill_leaves_the_archive_to_an_idle_cluster(members, tmp_path):
         assert not list(drill.location.directory.rglob("take-over"))
     finally:
         kill_all([drill])
+
+
+def test_archive_with_a_mistyped_peer_url_can_be_restored(members, tmp_path):
+    start(members)
+    wait_ready(members)
+    wait_for_log(members, "started backup timeline")
+    mistyped = "http://[127.0.0.1]:1"
+    call_v3(members[0], "cluster/member/add", peerURLs=[mistyped], isLearner=True)
+    with sync.Client([members[0].url]) as client:
+        client.put("key", "after the mistake")
+    lose_all_data(members)
+    (restored,) = cluster(Implementation.KVD, tmp_path / "restored", 1)
+    restored.options = members[0].options | restored.options
+    restored.options["restore-from"] = restored.options["backup-url"]
+    try:
+        restored.start()
+        restored.wait_ready()
+        with sync.Client([restored.url]) as client:
+            assert client.get("key").value == b"after the mistake"
+    finally:
+        kill_all([restored])

@@ -335,7 +335,7 @@ def test_unstarted_member_is_named_by_its_peer_address_or_id():
 
 def test_unstarted_member_with_a_malformed_host_can_be_shown():
     new = MemberRecord(0x1F, "", ("http://[a]:1",), ())
-    assert (member_display_name(new), member_address(new, [new])) == ("[a]:1", "")
+    assert (member_display_name(new), member_address(new, [new])) == ("[a]:1", "a")
 
 
 def test_expiring_certificate_of_a_member_produces_a_health_finding():
