@@ -138,6 +138,13 @@ def test_endpoint_rejects_invalid_url(url):
         endpoint(MemoryReactorClock(), url)
 
 
+def test_endpoint_rejects_a_unix_socket_path_only_if_linux_would():
+    longest = "unix://" + ":1".rjust(107, "s")
+    assert IStreamClientEndpoint.providedBy(endpoint(MemoryReactorClock(), longest))
+    with pytest.raises(ValueError, match="at most 107 bytes"):
+        endpoint(MemoryReactorClock(), longest + "0")
+
+
 def test_unix_socket_is_accessible_only_to_its_owner(tmp_path):
     reactor = Reactor()
     path = str(tmp_path / "kvd.sock")
