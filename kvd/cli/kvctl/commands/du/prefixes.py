@@ -13,7 +13,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from os.path import commonprefix
 from typing import Final, NamedTuple
 
 SHARE_MIN: Final = 0.03
@@ -88,6 +87,13 @@ def _contains(outer: Usage, inner: Usage) -> bool:
     return outer.keys > 1 and inner.prefix.startswith(outer.prefix)
 
 
+def _common_prefix_length(first: bytes, second: bytes) -> int:
+    for index, (left, right) in enumerate(zip(first, second, strict=False)):
+        if left != right:
+            return index
+    return min(len(first), len(second))
+
+
 def _find_heavy_nodes(keys: Iterable[Usage]) -> tuple[Usage, list[Usage]]:
     """Return the total, and the heavy nodes of the radix tree, including its leaves."""
     total, last = Usage(b"", 0, 0), b""
@@ -96,7 +102,7 @@ def _find_heavy_nodes(keys: Iterable[Usage]) -> tuple[Usage, list[Usage]]:
     prune_at = _CANDIDATES_MIN
     for key in chain(keys, [total]):  # The empty key at the end leaves every node.
         name = key.prefix[:PREFIX_BYTES_MAX]
-        shared = len(commonprefix([last, name]))  # noqa: RUF071 -- not a path
+        shared = _common_prefix_length(last, name)
         while path[-1].length > shared:
             length, before = path.pop()
             if path[-1].length < shared:  # The new key splits an edge.
