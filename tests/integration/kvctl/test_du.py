@@ -113,9 +113,11 @@ def test_memory_is_bounded_if_large_values_follow_tiny_ones(start, api):
     for number in range(40):
         kvctl(member, "--api", api, command, f"/b/{number}", "x" * MIB)
     tracemalloc.start()
-    rows, _ = du(member, "--api", api, "du")
-    _, peak = tracemalloc.get_traced_memory()
-    tracemalloc.stop()
+    try:
+        rows, _ = du(member, "--api", api, "du")
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
     assert rows["/b/"]["size_bytes"] // MIB == 40
     assert peak < 3 * PAGE_BYTES_MAX
 

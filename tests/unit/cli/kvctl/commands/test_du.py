@@ -73,9 +73,11 @@ def test_empty_store_has_only_a_total():
 def test_memory_is_bounded_although_every_key_is_long_and_heavy_when_it_is_read():
     keys = (Usage(b"%04d" % n + bytes(20_000), int(1.1**n)) for n in range(5000))
     tracemalloc.start()
-    rank_prefixes(keys)
-    _, peak = tracemalloc.get_traced_memory()
-    tracemalloc.stop()
+    try:
+        rank_prefixes(keys)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
     assert peak < 2 << 20
 
 
