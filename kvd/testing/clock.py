@@ -29,6 +29,9 @@ class SimulatedCrash(BaseException):
     """
 
 
+def _do_nothing() -> None: ...
+
+
 @implementer(IDelayedCall)
 @attrs.define(eq=False, repr=False)
 class Timer:
@@ -55,6 +58,9 @@ class Timer:
     def cancel(self) -> None:
         self._check_pending()
         self.state = _CANCELLED
+        # Release the call as Twisted does. Otherwise, an object that keeps its canceled
+        # timer would be in a reference cycle only in a simulation.
+        self.function, self.args, self.kwargs = _do_nothing, (), {}
 
     def getTime(self) -> float:
         return self.time

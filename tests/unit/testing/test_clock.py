@@ -1,5 +1,7 @@
 """Tests virtual time, machine clock and process."""
 
+import weakref
+
 import pytest
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -53,6 +55,16 @@ def test_timer_can_be_canceled_reset_and_delayed(virtual_time):
         moved.cancel()
     with pytest.raises(AlreadyCancelled):
         gone.reset(1)
+
+
+def test_canceled_timer_releases_its_function_and_arguments_as_in_twisted(virtual_time):
+    parts = [lambda: None for _ in range(3)]
+    references = [weakref.ref(part) for part in parts]
+    timer = process_on(virtual_time).callLater(1, parts[0], parts[1], last=parts[2])
+    parts.clear()
+    assert all(reference() for reference in references)
+    timer.cancel()
+    assert not any(reference() for reference in references)
 
 
 def test_looping_call_fires_twice_as_often_on_a_clock_running_at_double_speed(
