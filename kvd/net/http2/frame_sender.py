@@ -90,6 +90,7 @@ class FrameSender:
         # True while frames are being processed in a batch, whose output is flushed
         # afterward.
         self._is_busy = False
+        self._is_closed = False
         self.is_blocked = False
         self.renews_leases = False
         self.stream_bytes = 0
@@ -268,7 +269,7 @@ class FrameSender:
         """
         Stop sending, because the connection is lost. The caller drops the streams.
         """
-        self.is_blocked = True
+        self._is_closed = self.is_blocked = True
         self._scheduled.clear()
         self._flush = lambda: None  # Break the reference cycle with the connection.
         self.flow.send_backlog = None
@@ -426,7 +427,9 @@ class FrameSender:
         memory.record_bytes_transferred(sent, stream.unsent_bytes)
 
     def _schedule_stream(self, stream: Http2Stream) -> None:
-        if not stream.is_scheduled and stream.send_window > 0:
+        # A stream may still respond between ``close`` and ``drop_stream``. The queue
+        # would never drain, and would keep the stream and this object in a cycle.
+        if not (stream.is_scheduled or self._is_closed) and stream.send_window > 0:
             stream.is_scheduled = True
             self._scheduled.append(stream)
 

@@ -322,6 +322,21 @@ def test_lost_connection_frees_its_input_while_it_is_still_referenced(unread):
     assert connected - lost > 12_000
 
 
+def test_stream_that_responds_on_a_lost_connection_is_not_queued():
+    """The queue would keep it in a reference cycle with the frame layer."""
+    port = GrpcPort()
+    client = RawClient(port)
+    watch = [*CALL[:2], (":path", WATCH), CALL[3]]
+    client.send(*[headers(item, watch, flags=END_HEADERS) for item in (1, 3)])
+    (connection,) = port.site.connections
+    dropped_first, dropped_last = port.watches
+    dropped_first.stop = lambda: dropped_last.outlet.send(bytes(100_000))
+    client.client.lose()
+    port.settle()
+    assert dropped_last.notified == ["stop"]
+    assert not connection._layer._scheduled
+
+
 def test_open_streams_of_one_address_cannot_exceed_the_memory_budget():
     port = GrpcPort(client_memory_bytes=MIB)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
