@@ -9,8 +9,8 @@ import gc
 
 import pytest
 
-from tests.fuzzer.cases import request_step
-from tests.fuzzer.member import CallClock, Member
+from tests.fuzzer.cases import V2_PATHS, request_step
+from tests.fuzzer.member import CallClock, Member, Socket
 from tests.fuzzer.runner import Run
 
 KEY = {"prefix": "a", "size": 0, "unique": False}
@@ -20,18 +20,26 @@ CALLS = {
     "range": ("KV/Range", [["key", 1, KEY]]),
     "watch": ("Watch/Watch", [["create_request", 1, [["key", 1, LARGE]]]]),
     "keep-alive": ("Lease/LeaseKeepAlive", [["ID", 1, 1]]),
+    "snapshot": ("Maintenance/Snapshot", []),
 }
 V2 = {"api": "v2", "path": "", "key": KEY, "value": 20_000, "filler": "x"}
-REQUESTS = {
-    f"{api} {name}": request_step(
-        "v3", api=api, method=f"/etcdserverpb.{path}", message=message
-    )
-    for api in ("grpc", "gateway")
-    for name, (path, message) in CALLS.items()
-} | {
-    "v2 put": request_step("v2", verb="PUT", query={}, **V2),
-    "v2 watch": request_step("v2", verb="GET", query={"wait": "true"}, **V2),
-}
+REQUESTS = (
+    {
+        f"{api} {name}": request_step(
+            "v3", api=api, method=f"/etcdserverpb.{path}", message=message
+        )
+        for api in ("grpc", "gateway")
+        for name, (path, message) in CALLS.items()
+    }
+    | {
+        "v2 put": request_step("v2", verb="PUT", query={}, **V2),
+        "v2 watch": request_step("v2", verb="GET", query={"wait": "true"}, **V2),
+    }
+    | {
+        path: request_step("v2", verb="GET", query={}, **V2 | {"path": path})
+        for path in (*V2_PATHS, "/readyz", "/backup/snapshot")
+    }
+)
 RESET = {"do": "reset", "every": 1, "reverse": False}
 
 
@@ -50,21 +58,59 @@ def without_collections():
     gc.enable()
 
 
-@pytest.mark.usefixtures("without_collections")
-@pytest.mark.parametrize("name", REQUESTS)
-def test_abandoned_requests_leave_no_reference_cycles(member, name):
+@pytest.fixture
+def with_quick_aging(monkeypatch):
+    """Move whatever outlives a read or a reactor iteration to the oldest generation."""
+
+    def then_collect(method):
+        def call(self):
+            result = method(self)
+            gc.collect(1)
+            return result
+
+        return call
+
+    monkeypatch.setattr(Socket, "read_now", then_collect(Socket.read_now))
+    monkeypatch.setattr(Member, "iterate", then_collect(Member.iterate))
+    gc.freeze()  # Hide the garbage of other tests, and keep the full collection short.
+    yield
+    gc.unfreeze()
+
+
+def steps_that_abandon(name: str) -> list[dict]:
     steps = [
         {**REQUESTS[name], "lane": lane, "until": until, "http2": http2}
         for lane in (0, 1)
         for until in ("end", "part")
         for http2 in (False, True)
     ]
-    steps.append({**steps[-1], **RESET})
+    return [*steps, {**steps[-1], **RESET}]
+
+
+def play(member: Member, steps: list[dict]) -> None:
     run = Run(member, {"connections": 1, "addresses": 1, "steps": steps})
     run.play()
     run.disconnect()
+
+
+def classes_of_garbage(generation: int) -> set[type]:
     gc.set_debug(gc.DEBUG_SAVEALL)
-    gc.collect(0)
-    classes = {type(item) for item in gc.garbage}
+    gc.collect(generation)
+    return {type(item) for item in gc.garbage}
+
+
+@pytest.mark.usefixtures("without_collections")
+@pytest.mark.parametrize("name", REQUESTS)
+def test_abandoned_requests_leave_no_reference_cycles(member, name):
+    play(member, steps_that_abandon(name))
+    classes = classes_of_garbage(0)
     prefixes = ("kvd.net.", "kvd.frontend.")
     assert {item for item in classes if item.__module__.startswith(prefixes)} == set()
+
+
+@pytest.mark.usefixtures("without_collections", "with_quick_aging")
+@pytest.mark.parametrize("name", REQUESTS)
+def test_requests_that_have_waited_leave_no_old_garbage(member, name):
+    """This also covers small objects, and the cycles that libraries create."""
+    play(member, steps_that_abandon(name))
+    assert classes_of_garbage(2) == set()

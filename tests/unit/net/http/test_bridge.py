@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
+
 import pytest
 from klein import Klein
 from twisted.internet.defer import Deferred
@@ -13,6 +16,7 @@ from kvd.frontend.v3.health import HealthService
 from kvd.net.http.bridge import ResourceBridge
 from kvd.net.http.exchange import Response
 from kvd.net.http.resources import (
+    ResponseResource,
     endpoint,
     kvd_request_of,
     mounts,
@@ -49,6 +53,7 @@ class Example:
     def __init__(self):
         self.requests = []
         self.result = Deferred()
+        self.handled = Deferred()
 
     @app.route("/v2/auth/plain", methods=["PUT"])
     def plain(self, request):
@@ -73,7 +78,16 @@ class Example:
     @endpoint
     def later(self, request):
         self.finished = request.notifyFinish()
+        self.waiting_request = weakref.ref(request)
         return self.result
+
+    @app.handle_errors(LookupError)
+    def handle_error_later(self, request, failure):
+        return self.handled
+
+    @app.handle_errors(ArithmeticError)
+    def handle_error_last(self, request, failure):
+        return ResponseResource(Response(418, b"", b""))
 
     app.handle_errors(render_routing_error)
 
@@ -139,6 +153,26 @@ def test_client_disconnect_cancels_the_klein_route_and_fires_notify_finish(examp
     client.lose()
     assert example.result.called
     assert len(lost) == 1
+
+
+@pytest.mark.parametrize("ending", ["response", "error", "two errors", "disconnect"])
+def test_request_that_has_waited_is_freed_without_a_full_collection(example, ending):
+    client = Port().connect().send("GET /later HTTP/1.1\r\nHost: k\r\n\r\n")
+    example.finished.addErrback(lambda _: None)
+    gc.collect(1)  # This moves the request to the oldest generation.
+    if ending == "response":
+        example.result.callback(Response(418, b"", b""))
+    elif ending == "error":
+        example.result.errback(ArithmeticError())
+    elif ending == "two errors":
+        # Klein's errback must still be able to call itself for the second error.
+        example.result.errback(LookupError())
+        example.handled.errback(OverflowError())
+    else:
+        client.lose()
+    assert ending == "disconnect" or client.output.startswith(b"HTTP/1.1 418 ")
+    gc.collect(1)
+    assert example.waiting_request() is None
 
 
 @pytest.mark.parametrize("host", ["kvd", "a..b", "x" * 80])
