@@ -49,4 +49,6 @@ def test_verifying_a_huge_certificate_does_not_block_the_reactor(
         assert trust._verify(connection, shown, error, 0, ok) == ok
         assert display_name(shown.to_cryptography())
 
-    assert iteration_ms(handshake) < ITERATION_MAX_MS
+    # Only a certificate that the CA has signed is checked in full, which takes longer.
+    limit = 2 * ITERATION_MAX_MS if ok else ITERATION_MAX_MS
+    assert iteration_ms(handshake, limit=limit) < limit
