@@ -73,8 +73,6 @@ def with_quick_aging(monkeypatch):
     monkeypatch.setattr(Socket, "read_now", then_collect(Socket.read_now))
     monkeypatch.setattr(Member, "iterate", then_collect(Member.iterate))
     gc.freeze()  # Hide the garbage of other tests, and keep the full collection short.
-    yield
-    gc.unfreeze()
 
 
 def steps_that_abandon(name: str) -> list[dict]:
