@@ -12,6 +12,7 @@ from kvd.store.mvcc.rpc_errors import (
     RequestRejected,
 )
 from kvd.store.protobuf.messages import METHODS, PutRequest, RangeRequest
+from tests.support.garbage import classes_in_cycles
 from tests.unit.frontend.v3.harness import ServiceHarness
 from tests.unit.frontend.v3.outlet import Outlet
 
@@ -239,3 +240,32 @@ def test_stalled_member_closes_streams_that_require_a_leader(guarded):
     assert outlet.ends == [NO_LEADER]
     guarded.member.reject_requests(None)
     assert guarded.rpcs[UNARY].unary(REQUIRES_LEADER, READ) == b"served"
+
+
+@pytest.mark.parametrize("ended_by", ["client", "service", "loss of the leader"])
+def test_stream_that_requires_a_leader_leaves_no_reference_cycle(guarded, ended_by):
+    def open_and_end() -> None:
+        stream = guarded.rpcs[STREAM].open(REQUIRES_LEADER, Outlet())
+        service = guarded.services.pop()
+        if ended_by == "client":
+            stream.stop()
+        elif ended_by == "service":
+            service.outlet.end()
+        else:
+            guarded.report_leader(0)
+            guarded.clock.advance(60)
+        assert not guarded.availability._streams
+
+    assert "Requests" not in classes_in_cycles(open_and_end)
+
+
+def test_stream_that_ends_while_it_is_opened_is_not_tracked(guarded):
+    def open_and_end(caller, outlet):
+        outlet.end()
+        return Requests(caller, outlet)
+
+    rpcs = guarded.availability.wrap_rpcs({STREAM: Rpc(STREAM, open_=open_and_end)})
+    outlet = Outlet()
+    rpcs[STREAM].open(REQUIRES_LEADER, outlet)
+    assert outlet.ends == [None]
+    assert not guarded.availability._streams
