@@ -241,6 +241,8 @@ class Http2Connection:
         self._unsent_memory.close()
         self._flow.close()
         self._transport = NullTransport()  # The port may still abort this connection.
+        # A TLS transport refers to its producer, so the old buffer would form a cycle.
+        self._buffer = WriteBuffer(self._transport)
         self._is_lost = True
         self._unregister_if_finished()
 

@@ -5,7 +5,10 @@ from __future__ import annotations
 import pytest
 from twisted.internet.protocol import Factory, Protocol
 
+from kvd.net.http2 import frames
 from kvd.net.tls.settings import TlsSettings
+from tests.support.garbage import classes_in_cycles
+from tests.unit.frontend.grpc.calls import GrpcPort
 from tests.unit.net.tls.helpers import ADDRESS, Certificates, FakeEndpoint, Wire
 
 
@@ -93,3 +96,25 @@ def test_client_that_sends_close_notify_still_gets_its_response(
     assert below.disconnecting
     wire.end()
     assert not port.site.connections
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        b"GET /version HTTP/1.1\r\nHost: kvd\r\n\r\n",
+        frames.PREFACE + frames.settings({}),
+    ],
+    ids=["HTTP/1", "HTTP/2"],
+)
+def test_lost_tls_connection_leaves_no_reference_cycle(certificates, sent):
+    port = GrpcPort()
+
+    def connect_and_leave():
+        browser, wire = connect(port, certificates)
+        browser.transport.write(sent)
+        wire.carry()
+        assert browser.output
+        wire.end()
+        port.settle()
+
+    assert "WriteBuffer" not in classes_in_cycles(connect_and_leave)
