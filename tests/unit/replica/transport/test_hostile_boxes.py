@@ -22,6 +22,7 @@ from kvd.replica.node.requests.proposals import BATCH_BYTES_MAX
 from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX
 from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PROTOCOL_VERSION
+from tests.support.garbage import classes_in_cycles
 from tests.support.reactor_timing import (
     ITERATION_MAX_MS,
     IterationRunner,
@@ -143,3 +144,19 @@ def test_number_of_entries_in_one_raft_message_is_limited(make, count):
 def test_largest_proposal_batch_stays_within_the_entry_limit_of_a_raft_message():
     shortest = encode_request(EntryRequest("v2", RequestId(1, 1), 0, bytes(29)))
     assert BATCH_BYTES_MAX // len(shortest) < ENTRIES_MAX
+
+
+@pytest.mark.parametrize("hello", [False, True])
+def test_closed_connection_leaves_no_reference_cycle(hello):
+    """Anyone who reaches the peer port could otherwise fill the member's memory."""
+    cluster = TransportCluster().start()
+
+    def connect_and_fail() -> RawPeerClient:
+        raw = RawPeerClient(cluster, cluster.members[0])
+        if hello:
+            raw.hello()
+        assert raw.write(b"junk").closed
+        raw.stream.other.protocol = None
+        return raw
+
+    assert classes_in_cycles(connect_and_fail) == set()
