@@ -208,6 +208,14 @@ def test_sighup_reopens_logs_and_runs_registered_callbacks():
 
 
 @pytest.mark.usefixtures("restore_process")
+def test_proxy_runs_full_garbage_collections_often():
+    process = Standalone(FakeReactor())
+    process.prepare()
+    process.on_proxy_mode()
+    assert gc.get_threshold() == (5_000, 1, 10)
+
+
+@pytest.mark.usefixtures("restore_process")
 def test_preparing_the_process_again_for_proxy_mode_only_raises_the_descriptor_limit():
     reactor = FakeReactor()
     soft = []

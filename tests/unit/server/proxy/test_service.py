@@ -308,6 +308,12 @@ def test_stopping_the_proxy_cancels_its_initial_member_list_query(harness):
     assert harness.process.output == [("prepare", 2)]
 
 
+def test_proxy_tells_its_process_that_full_collections_are_cheap(harness):
+    harness.start()
+    assert harness.process.is_proxy
+    harness.stop()
+
+
 def test_stop_unlocks_the_data_directory(harness):
     harness.start()
     harness.stop()
