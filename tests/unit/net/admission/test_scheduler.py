@@ -7,6 +7,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.net.admission.scheduler import QUANTUM_SECONDS, SHORT_BYTES, STEP_BYTES
+from tests.support.garbage import classes_in_cycles
 
 
 def test_uncontended_request_runs_at_once_without_a_timer(member):
@@ -177,6 +178,15 @@ def test_canceling_a_wait_for_cpu_time_leaves_no_task_queued_for_the_connection(
     waiting.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
     assert not member.scheduler.background.held
     member.iterate()
+
+
+def test_wait_for_cpu_time_leaves_no_reference_cycle(member):
+    def wait() -> None:
+        waiting = member.scheduler.wait_to_start_request()
+        member.iterate()
+        assert waiting.called
+
+    assert "Deferred" not in classes_in_cycles(wait)
 
 
 def steps(member, count, result="done"):
