@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gc
 import weakref
+from types import CellType
+from unittest.mock import Mock
 
 import pytest
 from klein import Klein
@@ -14,7 +16,7 @@ from kvd.features.audit.v2 import Audit
 from kvd.frontend.v3.calls import Rpc, build_rpc_table
 from kvd.frontend.v3.health import HealthService
 from kvd.net.http.bridge import ResourceBridge
-from kvd.net.http.exchange import Response
+from kvd.net.http.exchange import Response, StreamedResponse
 from kvd.net.http.resources import (
     ResponseResource,
     endpoint,
@@ -173,6 +175,17 @@ def test_request_that_has_waited_is_freed_without_a_full_collection(example, end
     assert ending == "disconnect" or client.output.startswith(b"HTTP/1.1 418 ")
     gc.collect(1)
     assert example.waiting_request() is None
+
+
+def test_streamed_response_in_another_site_keeps_none_of_kleins_closures(example):
+    """Its route returns at once, but the request lasts as long as the response."""
+    example.result = StreamedResponse(200, b"", lambda _sink: Mock())
+    outer = MountedMember()
+    assert outer.request_site("GET", "/later").startswith(b"HTTP/1.1 200 ")
+    gc.collect(1)
+    referrers = gc.get_referrers(example.waiting_request())
+    assert referrers
+    assert not any(isinstance(item, CellType) for item in referrers)
 
 
 @pytest.mark.parametrize("host", ["kvd", "a..b", "x" * 80])
