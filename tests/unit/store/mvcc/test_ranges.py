@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import tracemalloc
 from random import Random
 
 import pytest
@@ -56,6 +57,20 @@ def test_range_memory_estimate_includes_the_copies_made_to_sort_by_value(subject
     by_value = pb.RangeRequest(**EVERYTHING, sort_target="VALUE", limit=1)
     assert by_key == 3
     assert subject.v3.reader.estimate_range_size(by_value) * 16 >= 3 << 20
+
+
+def test_single_record_is_sorted_by_value_without_a_copy(subject):
+    """Its estimate includes none, so thousands of these requests can run at once."""
+    subject.put(b"a", bytes(1 << 20))
+    request = pb.RangeRequest(**EVERYTHING, sort_target="VALUE")
+    tracemalloc.start()
+    try:
+        found = finished(subject.v3.reader.evaluate_range(request))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert len(found.records) == 1
+    assert peak_bytes < 1 << 19
 
 
 @pytest.fixture(scope="module")
