@@ -17,13 +17,14 @@ import attrs
 from twisted.logger import globalLogPublisher
 
 from kvd.base.process import host
-from kvd.base.process.gc_pauses import YOUNG_MAX
+from kvd.base.process.gc_pauses import YOUNG_MAX, GcPauseMonitor
+from kvd.base.timers import Timers
 from kvd.net.http.long_responses import BodyWriter
 from kvd.net.http2.connection import Http2Connection
 from tests.fuzzer.cases import V2_PATHS, Encoder, crowd_of, request_step
 from tests.fuzzer.clients import Http1Client, Http2Client, Requests
 from tests.fuzzer.crowd import Crowd
-from tests.fuzzer.member import BUDGET_BYTES, Member, Socket
+from tests.fuzzer.member import BUDGET_BYTES, CpuClock, Member, Socket
 from tests.support.heap import heap_bytes
 
 LIMITS = {
@@ -394,6 +395,17 @@ def prepare(clock) -> Member:
     return member
 
 
+def _collect_garbage_as_in_production(member: Member) -> None:
+    """Make full collections rare, so that aged cycles leak, and the others short."""
+    gc.set_threshold(YOUNG_MAX, host._GC_MIDDLE, host._GC_OLD)
+    # The monitor reads the real time, which a search with counted calls must not.
+    if isinstance(member.virtual_time.clock, CpuClock):
+        pauses = GcPauseMonitor(seconds=time.thread_time)
+        pauses.start()
+        timers = Timers(member.reactor, member.problems.append)
+        timers.every(host._GC_CHECK_SECONDS, pauses.collect_if_overdue)
+
+
 def measure_here(member: Member, case: dict) -> Outcome:
     """Run a case in this process, which leaves the member in an arbitrary state."""
     failures = []
@@ -403,8 +415,7 @@ def measure_here(member: Member, case: dict) -> Outcome:
             failures.append(event["log_failure"].getTraceback())
 
     globalLogPublisher.addObserver(observe)
-    # As in production, where a reference cycle that has aged is practically a leak.
-    gc.set_threshold(YOUNG_MAX, host._GC_MIDDLE, host._GC_OLD)
+    _collect_garbage_as_in_production(member)
     try:
         outcome = Run(member, case).measure()
     except Exception:
