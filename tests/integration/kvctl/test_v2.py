@@ -134,6 +134,7 @@ def test_exec_watch_runs_its_command_for_each_change(program, server, key):
         finally:
             watch.kill()
     assert (watch.returncode, out, err) == (0, b"", b"")
+    wait_watchers(server, 0)
 
 
 @pytest.mark.parametrize(
