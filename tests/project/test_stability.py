@@ -45,7 +45,7 @@ def test_released_options_metrics_commands_and_python_names_still_exist():
     kinds = {name.split()[0] for name in released_names()}
     assert kinds == {"option", "metric", "kvctl", "python"}
     missing = released_names() - current_names()
-    assert not missing, "deprecate them first; see docs/design/common-changes.rst"
+    assert not missing, "write their upgrade step; see docs/design/common-changes.rst"
 
 
 if __name__ == "__main__":

@@ -264,7 +264,7 @@ def test_version_flag_prints_etcd_kvd_twisted_and_python_versions(capsys):
     ("text", "expected", "message"),
     [
         ("name: a", 0, "the options are valid"),
-        ("request-bytes-max: 100000", 0, "warning: option request-bytes-max"),
+        ("enable-pprof: true", 0, "warning: option enable-pprof"),
         ("snapshot-count: many", 1, "snapshot-count: expected"),
         ("snapshot-cuont: 1", 1, "did you mean snapshot-count?"),
     ],
