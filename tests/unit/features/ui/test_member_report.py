@@ -102,7 +102,6 @@ def test_report_has_every_metric_that_the_health_checks_read():
     """Otherwise kvctl check would find a problem that the web UI does not show."""
     files = Path(health.__file__).parent.glob("*.py")
     text = "".join(file.read_text() for file in files)
-    names_in_1_0 = {"kvd_disk_floor_bytes", "kvd_snapshot_lacks_room"}
-    read = {*re.findall(r'"((?:kvd|etcd)_\w+)"', text)} - names_in_1_0
+    read = {*re.findall(r'"((?:kvd|etcd)_\w+)"', text)}
     assert len(read) > 5
     assert read - METRICS == set()
