@@ -95,7 +95,7 @@ def run(
             context.print_lines(note)
         else:
             context.warn(f"kvd: {note}")
-    context.print_lines(format_report(done, directories["backup-dir"]))
+    context.print_lines(*format_report(done, directories["backup-dir"]).split("\n"))
     if parent_dir:
         try:
             for line in rotate_backups(parent_dir, date, keep=keep):

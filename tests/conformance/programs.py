@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
+from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.streams import ERROR_HANDLER, Streams
 from tests.support.servers import missing_tools
@@ -24,7 +25,7 @@ _USAGE_ERROR = re.compile(
     r"Incorrect Usage|No help topic|No arguments accepted|Please provide a|Provide a"
 )
 _V2_ERROR_OF_ETCDCTL = re.compile(
-    r"Error:  (\d+): (.*?) \((.*)\) \[\d+\]$", re.MULTILINE
+    r"Error:  (\d+): (.*?) \(((?s:.*))\) \[\d+\]$", re.MULTILINE
 )
 _V2_ERROR_OF_KVCTL = re.compile(r"Error: .* \(code \d+\)$", re.MULTILINE)
 _DEBUG_LINES = (
@@ -110,7 +111,7 @@ def shared_part(result: CommandResult) -> CommandResult:
     elif found := _V2_ERROR_OF_ETCDCTL.search(result.err):
         code, message, cause = found.groups()
         if int(code):
-            error = f"Error: {message}{cause and ': '}{cause} (code {code})"
+            error = f"Error: {message}{cause and ': '}{printable(cause)} (code {code})"
     return result._replace(err="\n".join([*debug, error]))
 
 

@@ -7,6 +7,7 @@ effects, and kvctl can test whether a rejected command line suits the other API 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from copy import copy
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, TypeVar
 import click
 from click.core import ParameterSource
 
+from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.errors import BAD_ARGUMENTS, CommandError
 from kvd.cli.kvctl.flags import GLOBAL_OPTIONS, translate_go_flags
 from kvd.cli.kvctl.streams import Streams, read_credentials
@@ -215,8 +217,8 @@ def _given_options(ctx: click.Context) -> Iterator[str]:
 
 
 def align_columns(rows: Iterable[Sequence[str]]) -> list[str]:
-    """Format table rows as lines with aligned columns, separated by two spaces."""
-    rows = list(rows)
+    """Format table rows as lines with aligned columns, escaping each cell."""
+    rows = [[*map(printable, cells)] for cells in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ["  ".join(map(str.ljust, cells, widths)).rstrip() for cells in rows]
 
@@ -325,12 +327,20 @@ class Context:
         return self._connect(self, sync)
 
     def print_lines(self, *lines: str) -> None:
-        """Print lines to standard output."""
-        self.streams.out.writelines(f"{line}\n" for line in lines)
+        """Print lines to standard output. A terminal gets each one escaped."""
+        self.streams.print_lines(lines)
 
-    def warn(self, line: str) -> None:
-        """Print a line to standard error."""
-        self.streams.warn(line)
+    def print_text(self, text: str) -> None:
+        """Print a value. A terminal gets its line breaks and tabs, but no controls."""
+        self.streams.print_text(text)
+
+    def print_json(self, document: object) -> None:
+        """Print a document as one line of JSON, in ASCII."""
+        self.print_lines(json.dumps(document, separators=(",", ":")))
+
+    def warn(self, *lines: str) -> None:
+        """Print lines to standard error. A terminal gets each one escaped."""
+        self.streams.warn(*lines)
 
 
 def value_argument(context: Context, status: int = BAD_ARGUMENTS) -> str:

@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, TextIO, cast
 
+from kvd.base.gocompat.strings import printable
+
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
@@ -36,12 +38,12 @@ def progress_bar(
     console = Console(file=streams.err)
     # A bar may be shown for days, so limit refreshes to keep CPU use low.
     with Progress(console=console, transient=True, refresh_per_second=4) as progress:
-        task = progress.add_task(label, total=total)
+        task = progress.add_task(escape(printable(label)), total=total)
         above = cast(TextIO, FileProxy(console, streams.err))
         context.streams = streams._replace(err=above)
         try:
             yield lambda done, total=None, label=label: progress.update(
-                task, completed=done, total=total, description=escape(label)
+                task, completed=done, total=total, description=escape(printable(label))
             )
         finally:
             context.streams = streams

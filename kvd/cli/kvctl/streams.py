@@ -1,4 +1,10 @@
-"""A command's standard streams, which tests can replace."""
+"""
+A command's standard streams, which tests can replace.
+
+Keys, values and names come from other users, and a terminal obeys the control
+characters in them. Whatever is printed to a terminal is therefore escaped here. A pipe
+or a file gets the text unchanged.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +12,10 @@ import codecs
 import io
 import re
 import sys
+from collections.abc import Iterable
 from typing import BinaryIO, Final, NamedTuple, TextIO
+
+from kvd.base.gocompat.strings import printable
 
 ERROR_HANDLER: Final = "kvctl"
 """
@@ -14,6 +23,10 @@ Name of the codec error handler for output. It restores bytes that were not vali
 on input, and replaces other lone surrogates (allowed in JSON) with U+FFFD.
 """
 _NOT_A_BYTE: Final = re.compile("[\ud800-\udc7f\udd00-\udfff]")
+# Controls other than tabs and line ends, overrides of the direction, and raw bytes.
+_UNSAFE_IN_TEXT: Final = (
+    r"\r(?!\n)|[\0-\x08\v\f\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]"
+)
 
 
 def _encode_surrogates(error: UnicodeError) -> tuple[bytes, int]:
@@ -41,13 +54,34 @@ class Streams(NamedTuple):
     out: TextIO
     err: TextIO
 
-    def warn(self, text: str) -> None:
-        """
-        Write a line to standard error immediately, after flushing standard output.
-        """
+    def print_lines(self, lines: Iterable[str]) -> None:
+        """Write lines to standard output. On a terminal, each stays one line."""
+        _write_lines(self.out, lines)
+
+    def print_text(self, text: str) -> None:
+        """Write text that may have several lines, such as a value, and a newline."""
+        text += "\n"
+        if self.out.isatty():
+            text = re.sub(_UNSAFE_IN_TEXT, lambda found: printable(found[0]), text)
+        self.out.write(text)
+
+    def warn(self, *lines: str) -> None:
+        """Write lines to standard error at once, after flushing standard output."""
         self.out.flush()
-        self.err.write(f"{text}\n")
+        _write_lines(self.err, lines)
         self.err.flush()
+
+
+def _write_lines(stream: TextIO, lines: Iterable[str]) -> None:
+    if stream.isatty():
+        lines = map(_escape_line, lines)
+    stream.writelines(f"{line}\n" for line in lines)
+
+
+def _escape_line(line: str) -> str:
+    """Escape all unprintable characters, except a tab that indents the line."""
+    indent = "\t" if line.startswith("\t") else ""
+    return indent + printable(line.removeprefix(indent))
 
 
 def process_streams() -> Streams:
@@ -85,7 +119,7 @@ def prompt_password(streams: Streams, prompt: str) -> str:
         from getpass import getpass  # noqa: PLC0415 -- lazy import
 
         try:
-            return getpass(prompt)
+            return getpass(printable(prompt))
         except EOFError:
             return ""
         except KeyboardInterrupt:

@@ -37,7 +37,9 @@ def check_health(
             is_healthy = _report_health(context, collector.survey(lists))
             if not forever:
                 return 0 if is_healthy else NOT_HEALTHY
-            context.print_lines(f"\nnext check after {INTERVAL_SECONDS} second...\n")
+            context.print_lines(
+                "", f"next check after {INTERVAL_SECONDS} second...", ""
+            )
             context.streams.out.flush()
             pause(INTERVAL_SECONDS)
             with suppress(MemberListUnavailable):  # Then check the known members.

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.apis.gateway import as_bytes, connect_gateway
 from kvd.cli.kvctl.apis.survey import parse_metrics
 from kvd.cli.kvctl.command import Context, align_columns
@@ -109,7 +107,7 @@ def _print_report(
             for row, name in zip(rows, names, strict=True)
         ]
         document = {"prefixes": prefixes, "store": store}
-        context.print_lines(json.dumps(document, separators=(",", ":")))
+        context.print_json(document)
         return
     table = [("SIZE", "SHARE", "KEYS", "WRITES", "PREFIX")]
     for (depth, usage), name in zip(rows, names, strict=True):
@@ -118,7 +116,7 @@ def _print_report(
             f"{usage.size_bytes / (rows[0].usage.size_bytes or 1):.0%}",
             str(usage.keys),
             str(usage.writes or NOTHING),
-            "  " * depth + printable(name) if depth else "(total)",
+            "  " * depth + name if depth else "(total)",
         )
         table.append(cells)
     context.print_lines(*align_columns(table))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Sequence
 from typing import Final, NamedTuple
@@ -95,7 +94,7 @@ def _print_results(context: Context, results: Sequence[_Result]) -> None:
             {name: value for name, value in result._asdict().items() if value != ""}
             for result in results
         ]
-        context.print_lines(json.dumps(documents, separators=(",", ":")))
+        context.print_json(documents)
     elif context.output == "table":
         context.print_lines(*_format_table(results))
     else:

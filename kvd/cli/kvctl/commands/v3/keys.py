@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -91,9 +90,13 @@ def get(context: Context) -> None:
     gateway = connect_gateway(context)
     response = gateway.call("kv/range", message, reads=True)
     kvs = response.get("kvs", ())
-    names = ("value",) if context.is_set("print-value-only") else ("key", "value")
-    lines = (decode_base64_text(kv.get(name, "")) for kv in kvs for name in names)
-    print_response(context, response, lines)
+    if context.output == "json":
+        context.print_json(response)
+    else:
+        for kv in kvs:
+            if not context.is_set("print-value-only"):
+                context.print_lines(decode_base64_text(kv["key"]))
+            context.print_text(decode_base64_text(kv.get("value", "")))
     if not kvs and not message["range_end"]:
         hint = missing_key_hint(context, gateway.cluster, context.args[0])
         if hint:
@@ -148,9 +151,9 @@ def print_response(context: Context, response: Message, lines: Iterable[str]) ->
     ``lines``.
     """
     if context.output == "json":
-        lines = [json.dumps(response, separators=(",", ":"))]
-    for line in lines:
-        context.print_lines(line)
+        context.print_json(response)
+    else:
+        context.print_lines(*lines)
     context.streams.out.flush()
 
 

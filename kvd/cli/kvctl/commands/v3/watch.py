@@ -20,7 +20,6 @@ from kvd.cli.kvctl.apis.gateway import (
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.commands.v3.keys import (
     decode_base64_text,
-    print_response,
     usage_error,
 )
 from kvd.cli.kvctl.errors import (
@@ -130,16 +129,17 @@ def _print_events(context: Context, response: Message) -> None:
     """
     events = response.get("events", [])
     canceled, compacted = response.get("canceled"), response.get("compact_revision", 0)
-    if events or canceled:
+    if context.output != "json":
+        for event in events:
+            kv = event["kv"]
+            context.print_lines(event.get("type", "PUT"), decode_base64_text(kv["key"]))
+            context.print_text(decode_base64_text(kv.get("value", "")))
+    elif events or canceled:
         numbered = [{**it, "type": 1} if "type" in it else it for it in events]
         document = {"Header": response["header"], "Events": numbered}
         document |= {"CompactRevision": compacted, "Canceled": bool(canceled)}
-        lines = (
-            f"{event.get('type', 'PUT')}\n{decode_base64_text(event['kv']['key'])}\n"
-            + decode_base64_text(event["kv"].get("value", ""))
-            for event in events
-        )
-        print_response(context, {**document, "Created": False}, lines)
+        context.print_json({**document, "Created": False})
+    context.streams.out.flush()
     if canceled:
         reason = plain_message(response.get("cancel_reason", ""))
         if compacted:
