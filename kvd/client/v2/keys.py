@@ -59,6 +59,12 @@ def build_write_request(
     )
 
 
+def build_export_request(key: Text, *, recursive: bool) -> ClientRequest:
+    """Build the request that also lists hidden keys (a kvd extension)."""
+    target = _key_url_with_query(key, recursive=recursive)
+    return ClientRequest("GET", target.replace("/v2/keys/", "/v2/export/", 1))
+
+
 def build_import_request(key: Text, **fields: Field) -> ClientRequest:
     """
     Build the request that imports a key with its original indexes (a kvd extension).

@@ -78,13 +78,16 @@ class Store:
         self.size -= size
         self.encoded_size -= encoded_size
 
-    def get(self, path: str, *, recursive: bool, ordered: bool) -> Event:
+    def get(
+        self, path: str, *, recursive: bool, ordered: bool, with_hidden: bool = False
+    ) -> Event:
         """
         Read a key or directory.
 
         A directory's children are listed lazily. To iterate over them after later
         writes, call :meth:`freeze` first.
 
+        :param with_hidden: True to also list the names that start with ``_``.
         :raises RequestError: with code 100 (key not found) or 104 (not a directory).
         """
         if recursive:
@@ -98,7 +101,11 @@ class Store:
         key = "" if path == "/" else path
         if isinstance(node, Directory):
             nodes = children(
-                LinkedPath(None, key), node, recursive=recursive, ordered=ordered
+                LinkedPath(None, key),
+                node,
+                recursive=recursive,
+                ordered=ordered,
+                with_hidden=with_hidden,
             )
             view = node_view(key, node, nodes)
         else:
@@ -267,10 +274,15 @@ class LinkedPath:
 
 
 def children(
-    path: LinkedPath, directory: Directory, *, recursive: bool, ordered: bool
+    path: LinkedPath,
+    directory: Directory,
+    *,
+    recursive: bool,
+    ordered: bool,
+    with_hidden: bool,
 ) -> Iterator[NodeView | None]:
     """
-    Iterate over a directory's non-hidden children as clients see them.
+    Iterate over a directory's children as clients see them.
 
     The iterator drops its reference to each child after yielding it. It may be the last
     user of an old version of the tree, which would be slow to free all at once.
@@ -280,7 +292,9 @@ def children(
         if ordered
         else _unsorted_children(deque(directory.child_dicts()))
     )
-    return _visible_children(path, found, recursive=recursive, ordered=ordered)
+    return _visible_children(
+        path, found, recursive=recursive, ordered=ordered, with_hidden=with_hidden
+    )
 
 
 def _visible_children(
@@ -289,12 +303,13 @@ def _visible_children(
     *,
     recursive: bool,
     ordered: bool,
+    with_hidden: bool,
 ) -> Iterator[NodeView | None]:
     hidden = 0
     prefix = ""
     for name, stored in found:
         node = expand_directory_chain(stored)
-        if name[:1] == "_":
+        if name[:1] == "_" and not with_hidden:
             hidden += 1
             if not hidden % STEP_NODES:
                 yield None
@@ -303,7 +318,9 @@ def _visible_children(
             # listing would keep its full path in memory.
             prefix = ""
             below = LinkedPath(path, name)
-            nodes = children(below, node, recursive=True, ordered=ordered)
+            nodes = children(
+                below, node, recursive=True, ordered=ordered, with_hidden=with_hidden
+            )
             yield node_view(below.key(), node, nodes)
         elif name:
             prefix = prefix or f"{path.key()}/"

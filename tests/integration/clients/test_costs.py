@@ -32,6 +32,7 @@ EXCEPTIONS = {
     for row in csv.DictReader(TABLE.read_text().splitlines())
 }
 WITHOUT_WORKLOAD = {
+    "export_node": "sends one request, like get",
     "import_node": "needs a cluster that is being migrated, and sends one request",
     "request": "goes to an instance of a service, and not to the cluster",
     "when_lost": "sends nothing",
