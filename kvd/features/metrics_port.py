@@ -23,9 +23,9 @@ _CONNECTIONS_MAX = 100
 
 
 def metrics_settings(config: Config) -> Config:
-    """Return the metrics port's settings: no CORS and no host whitelist, as in etcd."""
+    """Return the metrics port's settings: no CORS and any host, as in etcd."""
     limit = min(config.connections_max, _CONNECTIONS_MAX)
-    return attrs.evolve(config, cors=(), host_whitelist=(), connections_max=limit)
+    return attrs.evolve(config, cors=(), host_whitelist=("*",), connections_max=limit)
 
 
 def handle_without_raft(request: Request, state: str) -> Response:

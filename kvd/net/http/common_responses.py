@@ -73,13 +73,14 @@ def moved_permanently(method: str, redirect: Redirect) -> Response:
 
 def misdirected_request(host: bytes) -> Response:
     """
-    Build the 421 response for a host that is not in ``host-whitelist``.
+    Build the 421 response for a host that screening has rejected.
 
     This protects against DNS rebinding (CVE-2018-5702).
     """
     shown = host.decode("utf-8", "backslashreplace")
     return plain_error(
         421,
-        f"This server does not accept requests for host {shown!r}.\nAdd the name to "
-        "host-whitelist, or use HTTPS, which is exempt.",
+        f"This server does not accept requests for host {shown!r}.\nIf "
+        "host-whitelist is set, add the name to it. Otherwise, add this page's origin "
+        "to cors. HTTPS is exempt.",
     )._replace(cors=False)

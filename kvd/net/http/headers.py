@@ -254,8 +254,21 @@ def _interpret_fields(
 def is_from_browser(values: Mapping[bytes, bytes]) -> bool:
     """Return whether a browser may have sent a request with these header fields."""
     return (
-        b"origin" in values or b"sec-fetch-site" in values or is_browser_agent(values)
+        b"origin" in values
+        or b"sec-fetch-site" in values
+        or is_browser_agent(values)
+        or has_plain_page_language(values)
     )
+
+
+def has_plain_page_language(values: Mapping[bytes, bytes]) -> bool:
+    """
+    Return whether a request has ``Accept-Language`` as a plain HTTP page sends it.
+
+    A page can replace ``User-Agent``, but cannot remove this field. Node's ``fetch``
+    sends it too, but with ``Sec-Fetch-Mode``, which such a page cannot add.
+    """
+    return b"accept-language" in values and b"sec-fetch-mode" not in values
 
 
 def is_websocket(fields: Mapping[bytes, bytes]) -> bool:

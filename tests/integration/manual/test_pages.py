@@ -223,10 +223,7 @@ def test_single_member_example_can_be_restarted_and_removes_its_pid_file(reader)
 
 
 def test_make_run_prints_and_runs_the_twistd_command_of_the_quick_start(reader):
-    command = (
-        "twistd -n --pidfile= kvd --config conf/single.yml --ui edit"
-        " --host-whitelist 127.0.0.1,localhost"
-    )
+    command = "twistd -n --pidfile= kvd --config conf/single.yml --ui edit"
     assert command in (DOCS / "tutorials/quick-start.rst").read_text()
 
     running = reader.start("make run")

@@ -114,6 +114,14 @@ def _populated_site():
     return outer
 
 
+def test_page_of_the_site_is_served_under_a_name_that_the_member_does_not_know():
+    headers = "Host: shop.example\r\nAccept-Language: en\r\n"
+    own, site = MountedMember().request_both("GET", "/v2/keys", headers)
+    assert own.startswith(b"HTTP/1.1 421 ")
+    assert b"add this page's origin to cors" in own
+    assert site.startswith(b"HTTP/1.1 200 ")
+
+
 def test_malformed_request_gets_the_same_error_as_on_the_client_port():
     own, site = MountedMember().request_both("GET", "/v2/keys/%zz")
     (own_head, own_body), (head, body) = (

@@ -107,6 +107,12 @@ def test_forwarded_request_without_a_host_is_not_given_one(site, hosts, status):
     assert site.fetch(port, "GET", "/version", version="1.0").status == status
 
 
+def test_page_of_the_site_is_served_under_a_name_that_the_member_does_not_know(site):
+    page = ("GET", "/v2/keys", "Host: shop.example\r\nAccept-Language: en\r\n")
+    assert Port().fetch(_request("", *page))[0].startswith(b"HTTP/1.1 421 ")
+    assert site.fetch(Port(), *page).status == 200
+
+
 def test_foreign_page_cannot_use_a_certificate_that_only_the_site_sees(
     site, monkeypatch
 ):
@@ -126,7 +132,7 @@ def test_request_is_framed_again_without_hop_by_hop_headers(site):
         "TE: trailers\r\nExpect: 100-continue\r\nTransfer-Encoding: chunked\r\n",
     ).channel.dataReceived(b"2\r\nab\r\n0\r\n\r\n")
     assert site.accept().transport.value() == (
-        b"PUT /a HTTP/1.1\r\nHost: kvd\r\nAuthorization: a\r\n"
+        b"PUT /a HTTP/1.1\r\nHost: kvd\r\nAuthorization: a\r\nsec-kvd-site: ?1\r\n"
         b"kvd-forwarded: plain\r\nContent-Length: 2\r\n\r\nab"
     )
 

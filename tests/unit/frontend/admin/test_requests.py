@@ -413,7 +413,7 @@ def test_metrics_port_limits_connections_and_skips_host_and_cors_checks():
     settings = metrics_settings(Config(host_whitelist=("a",), cors=("b",)))
     assert (settings.connections_max, settings.host_whitelist, settings.cors) == (
         100,
-        (),
+        ("*",),
         (),
     )
     assert metrics_settings(Config(connections_max=7)).connections_max == 7

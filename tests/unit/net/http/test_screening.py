@@ -137,3 +137,84 @@ def test_foreign_page_cannot_borrow_a_client_certificate(names, fields):
 def test_only_a_link_from_another_site_may_carry_credentials(fields, verdict):
     with_cookie = {b"sec-fetch-site": b"cross-site", b"cookie": b"session=1"}
     assert screen(with_cookie | fields, exposure=Exposure.LINK) is verdict
+
+
+LANGUAGE = {b"accept-language": b"en-US,en;q=0.9"}
+PAGE = BROWSER | LANGUAGE
+SECURE_PAGE = PAGE | {b"sec-fetch-site": b"same-origin", b"sec-fetch-mode": b"cors"}
+
+
+@pytest.mark.parametrize("channel", ["plain", "tls"])
+@pytest.mark.parametrize(
+    "fields",
+    [
+        pytest.param(PAGE, id="read"),
+        pytest.param(LANGUAGE | {b"user-agent": b"curl/8"}, id="another agent"),
+        pytest.param({b"accept-language": b""}, id="empty language"),
+        pytest.param(PAGE | FOREIGN, id="write"),
+        pytest.param(PAGE | {b"origin": b"null"}, id="sandboxed frame"),
+        pytest.param(PAGE | {b"kvd-forwarded": b"tls"}, id="poses as a site"),
+        pytest.param(BROWSER | FOREIGN | WEBSOCKET, id="WebSocket"),
+    ],
+)
+def test_plain_page_under_an_unknown_public_name_is_rejected(fields, channel):
+    client = ClientIdentity(channel=channel)
+    assert screen(fields, b"evil.example", client=client) is Screening.WRONG_HOST
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        pytest.param({b"user-agent": b"curl/8"}, id="curl"),
+        pytest.param({b"user-agent": b"Mozilla/5.0 PowerShell/7.4"}, id="PowerShell"),
+        pytest.param({b"accept-language": b"*", b"sec-fetch-mode": b"cors"}, id="Node"),
+        pytest.param(FOREIGN | WEBSOCKET, id="WebSocket library"),
+        pytest.param(SECURE_PAGE, id="UI behind a TLS balancer"),
+        pytest.param(
+            PAGE | WEBSOCKET | {b"origin": b"https://evil.example"},
+            id="WebSocket behind a TLS balancer",
+        ),
+    ],
+)
+def test_other_clients_may_use_any_name(fields):
+    assert screen(fields, b"evil.example") is Screening.SERVE
+
+
+@pytest.mark.parametrize(
+    ("host", "is_known"),
+    [
+        (b"localhost:2379", True),
+        (b"localhost.:2379", True),
+        (b"10.0.0.1:2379", True),
+        (b"[::ffff:10.0.0.1]:2379", True),
+        (b"[::1]", True),
+        (b"kvd", True),
+        (b"app.localhost", True),
+        (b"kvd.default.svc", True),
+        (b"kvd-0.kvd.default.svc.cluster.local.", True),
+        (b"host.docker.internal:2379", True),
+        (b"nas.home.arpa", True),
+        (b"KVD1.example.com:8080", True),
+        (b"console.example", True),
+        (b"kvd2.example.com", False),
+        (b"localhost.evil.example", False),
+        (b"127.0.0.1.evil.example", False),
+        (b"evil.example.", False),
+        (b"evil.notlocal", False),
+    ],
+)
+def test_page_may_use_addresses_private_names_and_configured_names(host, is_known):
+    urls = ("http://kvd1.example.com:2379",)
+    verdict = screen(PAGE, host, advertise_client_urls=urls, cors=("*", NAMED))
+    assert verdict is (Screening.SERVE if is_known else Screening.WRONG_HOST)
+
+
+def test_page_that_cors_names_may_use_any_name():
+    fields = PAGE | {b"origin": b"http://console.example"}
+    verdict = screen(fields, b"balancer.example", cors=("http://console.example",))
+    assert verdict is Screening.SERVE
+
+
+@pytest.mark.parametrize("hosts", [("*",), ("kvd.example",)])
+def test_host_whitelist_replaces_the_rule_for_pages(hosts):
+    assert screen(PAGE, b"kvd.example", host_whitelist=hosts) is Screening.SERVE
