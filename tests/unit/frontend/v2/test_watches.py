@@ -103,16 +103,52 @@ def test_event_in_the_history_is_returned_immediately(port, read):
     assert port.site._keys._watches.watcher_count == 0
 
 
-def test_streaming_watch_from_a_past_index_gets_one_event_and_then_no_more(port):
-    """As in etcd, no further events follow the one from the history."""
-    port.request("PUT", "/v2/keys/a", "value=1")
-    client = port.connect().send(watch("stream=true&waitIndex=1"))
-    _, _, body = client.output.partition(b"\r\n\r\n")
-    assert values(body) == ["1"]
-    port.request("PUT", "/v2/keys/a", "value=2")
-    assert client.output == b""
-    assert client.end == "open"
+def body_of(data: bytes) -> bytes:
+    return data.partition(b"\r\n\r\n")[2]
+
+
+def test_stream_from_a_past_index_replays_the_history_and_continues(port):
+    for value in ("seen", "1", "2"):
+        port.request("PUT", "/v2/keys/a", f"value={value}")
+        port.request("PUT", "/v2/keys/b", "value=other")
+    client = port.connect().send(watch("stream=true&waitIndex=2"))
+    port.request("PUT", "/v2/keys/a", "value=during")
+    port.request("PUT", "/v2/keys/a", "value=after")
+    assert values(body_of(client.output)) == ["1", "2", "during", "after"]
     client.lose()
+    assert port.site._keys._watches.watcher_count == port.v2.stats.watchers == 0
+
+
+def store(port, value: bytes) -> None:
+    body = encode_command(Command(Op.SET, "/a", value))
+    port.v2.apply(index=1, time_ns=0, body=body)
+
+
+def test_stream_replays_more_history_than_its_backlog_holds(port):
+    written = [f"{number}".ljust(1 << 20) for number in range(12)]
+    for value in written:
+        store(port, value.encode())
+    client = port.connect()
+    client.wire.capacity = 0
+    client.send(watch("stream=true&waitIndex=1"))
+    port.settle()
+    client.wire.client_reads()
+    port.settle()
+    lines = b"".join(chunks(body_of(client.output))[0]).splitlines()
+    assert [json.loads(line)["node"]["value"] for line in lines] == written
+
+
+def test_stream_ends_if_the_history_is_evicted_while_it_is_replayed(port):
+    store(port, b"first")
+    client = port.connect()
+    client.wire.capacity = 0
+    client.send(watch("stream=true&waitIndex=1"))
+    for _ in range(1001):
+        store(port, b"later")
+    client.wire.client_reads()
+    port.settle()
+    body = body_of(client.output)
+    assert (values(body), chunks(body)[1]) == (["first"], True)
     assert port.site._keys._watches.watcher_count == 0
 
 
