@@ -6,14 +6,27 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvd.base.typos import is_within_one_typo
 from kvd.base.value_class import ValueClass
 from kvd.config import Config
 from kvd.errors import ErrorCode, RequestError
 from kvd.net.http.exchange import Request
-from kvd.net.http.query import form_fields, parse_query_into
+from kvd.net.http.query import form_fields, parse_form_into, parse_query_into
 
 _TRUE = frozenset((b"1", b"t", b"T", b"TRUE", b"true", b"True"))
 _FALSE = frozenset((b"0", b"f", b"F", b"FALSE", b"false", b"False"))
+
+_CONDITIONS: Final = ("prevExist", "prevValue", "prevIndex")
+_FIELDS: Final = frozenset(
+    b"value ttl dir refresh prevExist prevValue prevIndex noValueOnSuccess "
+    b"recursive sorted quorum wait waitIndex stream createdIndex modifiedIndex".split()
+)
+# Libraries that encode their options as JSON send these if there are none.
+_EMPTY_BODIES: Final = frozenset((b"", b"{}", b"null"))
+_NO_VALUE: Final = (
+    'the body has no field "value"; send value=... with the content type '
+    "application/x-www-form-urlencoded"
+)
 
 _UINT64_MAX = 2**64 - 1
 _CHARACTER_BYTES_MAX: Final = 4
@@ -27,6 +40,9 @@ class KeyParams(ValueClass):
     :ivar prev_index: 0 if absent.
     :ivar ttl: in seconds, or None if absent.
     :ivar prev_exist: None if absent.
+    :ivar quorum: whether the request says ``quorum=true``.
+    :ivar is_local: whether a read or watch needs no quorum: it says ``quorum=false``,
+        or it is a watch that does not say ``quorum=true``.
     """
 
     __slots__ = (
@@ -44,6 +60,7 @@ class KeyParams(ValueClass):
         "stream",
         "refresh",
         "no_value_on_success",
+        "is_local",
     )
 
     def __init__(
@@ -62,6 +79,7 @@ class KeyParams(ValueClass):
         stream: bool = False,
         refresh: bool = False,
         no_value_on_success: bool = False,
+        is_local: bool = False,
     ) -> None:
         self.value: Final = value
         self.prev_value: Final = prev_value
@@ -77,6 +95,7 @@ class KeyParams(ValueClass):
         self.stream: Final = stream
         self.refresh: Final = refresh
         self.no_value_on_success: Final = no_value_on_success
+        self.is_local: Final = is_local
 
 
 NO_PARAMS: Final = KeyParams()
@@ -86,23 +105,95 @@ def read_params(request: Request) -> KeyParams:
     """
     Parse the parameters from the query string and the form body.
 
-    :raises RequestError: for the first check that fails, in etcd's order.
+    :raises RequestError: for the first check that fails, in etcd's order. After those
+        checks, also for a write that would do something other than what it says.
     """
     method = request.method
     if method in {"PUT", "POST"}:
-        fields = form_fields(request)
-    elif request.query:
-        fields = {}
-        problem = parse_query_into(fields, request.query)
-        if problem:
-            raise RequestError(ErrorCode.INVALID_FORM, problem)
-    else:
+        return _read_write_params(request)
+    if not request.query and method != "DELETE":
         return NO_PARAMS
-    if len(fields) == 1:
-        value = fields.get(b"value")
-        if value is not None:
-            return KeyParams(value)
-    return _parse_fields(fields, method) if fields else NO_PARAMS
+    fields: dict[bytes, bytes] = {}
+    problem = parse_query_into(fields, request.query)
+    if problem:
+        raise RequestError(ErrorCode.INVALID_FORM, problem)
+    params = _parse_fields(fields, method)
+    if method == "DELETE":
+        _reject_misspelled_conditions(fields)
+        _reject_conditions_in_body(request, fields)
+    return params
+
+
+def _read_write_params(request: Request) -> KeyParams:
+    """Parse the parameters of a PUT or POST."""
+    fields = form_fields(request)
+    value = fields.get(b"value")
+    if value is not None and len(fields) == 1:
+        params = KeyParams(value)
+    else:
+        params = _parse_fields(fields, request.method)
+        _reject_misspelled_conditions(fields)
+    if value is None:
+        if not (params.dir or params.refresh or _has_only_options(request)):
+            raise RequestError(ErrorCode.INVALID_FORM, _NO_VALUE)
+    elif not value.isascii():
+        require_utf8(value, "the value")
+    return params
+
+
+def _has_only_options(request: Request) -> bool:
+    """Return whether a body without the field ``value`` holds nothing to store."""
+    if request.form is None and request.body.strip() in _EMPTY_BODIES:
+        return True
+    return request.headers.form and _FIELDS.issuperset(_body_fields(request))
+
+
+def _body_fields(request: Request) -> dict[bytes, bytes]:
+    """Return the fields of a request's body, or none if it is not a form."""
+    fields = request.form or {}
+    if request.headers.form:
+        parse_form_into(fields, request.body)
+    return fields
+
+
+def _reject_conditions_in_body(request: Request, query: dict[bytes, bytes]) -> None:
+    """Reject a DELETE with a condition in its body, where it would have no effect."""
+    fields = _body_fields(request)
+    for name in (b"prevValue", b"prevIndex"):
+        if name in fields and name not in query:
+            problem = f'DELETE takes "{name.decode()}" in the URL, not in the body'
+            raise RequestError(ErrorCode.INVALID_FIELD, problem)
+
+
+def _reject_misspelled_conditions(fields: dict[bytes, bytes]) -> None:
+    """
+    Reject a name that was meant as a condition. Ignoring it, like other unknown names,
+    would make the write unconditional.
+    """
+    for name in fields:
+        if name in _FIELDS:
+            continue
+        text = name.decode("latin-1")
+        for condition in _CONDITIONS:
+            if condition.encode() not in fields and is_within_one_typo(
+                text.lower(), condition.lower()
+            ):
+                problem = f'unknown field "{text}"; did you mean "{condition}"?'
+                raise RequestError(ErrorCode.INVALID_FIELD, problem)
+
+
+def require_utf8(data: bytes, what: str) -> None:
+    """
+    Reject bytes that no response could return, since JSON holds only text.
+
+    :param what: the subject of the error message.
+    :raises RequestError: with code 209.
+    """
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        problem = f"{what} is not UTF-8; encode it, for example as base64, or use v3"
+        raise RequestError(ErrorCode.INVALID_FIELD, problem) from None
 
 
 def _parse_fields(fields: dict[bytes, bytes], method: str) -> KeyParams:
@@ -158,6 +249,7 @@ def _parse_fields(fields: dict[bytes, bytes], method: str) -> KeyParams:
         stream,
         refresh,
         no_value,
+        not quorum and (wait or b"quorum" in fields),
     )
 
 

@@ -162,13 +162,17 @@ def error_headers(index: int, cluster_id: str) -> bytes:
     )
 
 
-def unavailable_response(error: Unavailable, cluster_id: str) -> Response:
+def unavailable_response(
+    error: Unavailable, cluster_id: str, advice: str = ""
+) -> Response:
     """
     Build the response for a request with an unknown outcome.
 
     The status is always 5xx, because the request may still take effect.
+
+    :param advice: text to append to the cause.
     """
-    cause = f"etcdserver: {error.reason.value}"
+    cause = f"etcdserver: {error.reason.value}{advice}"
     return error_response(
         RequestError(ErrorCode.RAFT_INTERNAL_ERROR, cause), cluster_id
     )

@@ -444,7 +444,7 @@ def test_request_completes_if_auth_is_disabled_during_its_password_check(port):
     for user, status in (("ann", b"404"), ("ann:no", b"401")):
         name, _, password = user.partition(":")
         field = basic_auth_header(name, password or "pw")
-        get = f"GET /v2/keys/zz HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
+        get = f"GET /v2/keys/zz?quorum=0 HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
         client = port.connect().send(get)
         apply_auth_change(port, SetAuthEnabled(False))
         port.settle()
@@ -623,7 +623,7 @@ def test_overlong_account_path_is_rejected_before_it_is_routed(port):
 def test_password_changed_during_its_bcrypt_check_is_verified_again(port):
     enable_auth(port)
     field = basic_auth_header("ann")
-    get = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
+    get = f"GET /v2/keys/a?quorum=0 HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
     client = port.connect().send(get)
     apply_auth_change(port, PutUser("ann", hashed("new")))
     port.settle()
@@ -696,9 +696,10 @@ def test_password_check_overload_returns_500_with_the_reason(make_port):
     enable_auth(port)
     for number in range(2):
         field = basic_auth_header("ann", str(number))
-        port.connect().send(f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n")
+        get = f"GET /v2/keys/a?quorum=0 HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
+        port.connect().send(get)
     for target, cause in (
-        ("/v2/keys/a", "cause"),
+        ("/v2/keys/a?quorum=0", "cause"),
         (USERS, "message"),
     ):
         field = basic_auth_header("root")
@@ -714,7 +715,7 @@ def test_password_check_overload_returns_500_with_the_reason(make_port):
 def test_disconnect_cancels_the_clients_password_check(make_port):
     port = make_port(auth_checks_running_max=1)
     enable_auth(port)
-    get = "GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n%s\r\n\r\n"
+    get = "GET /v2/keys/a?quorum=0 HTTP/1.1\r\nHost: k\r\n%s\r\n\r\n"
     port.connect().send(get % basic_auth_header("root", "wrong"))
     gone = [port.connect().send(get % basic_auth_header("ann")) for _ in range(2)]
     gone[0].lose()
@@ -730,7 +731,7 @@ def test_disconnect_cancels_the_clients_password_check(make_port):
 
 def start_login(port, *credentials, address=""):
     field = basic_auth_header(*credentials)
-    request = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
+    request = f"GET /v2/keys/a?quorum=0 HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
     return port.connect(address).send(request)
 
 
@@ -793,7 +794,8 @@ def test_internal_error_in_a_password_check_is_logged_and_returns_500(
         "run",
         broken,
     )
-    head = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic_auth_header('ann')}\r\n\r\n"
+    field = basic_auth_header("ann")
+    head = f"GET /v2/keys/a?quorum=0 HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
     client = port.connect().send(head)
     assert client.output.startswith(b"HTTP/1.1 500 ")
     (failure,) = logged_failures

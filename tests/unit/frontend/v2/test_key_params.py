@@ -6,6 +6,8 @@ import json
 
 import pytest
 
+from kvd.store.v2.commands import Command, Op, encode_command
+
 NUMBERS = 'invalid value for "{}"'
 
 
@@ -135,7 +137,6 @@ FORMS = [
     ("value=q", "value=b", "b"),
     ("value=q", "other=b", "q"),
     ("", "value=1&value=2", "1"),
-    ("", "Value=1", ""),
     ("", "&&value=1&&", "1"),
     ("", "=x&value=1", "1"),
     ("", "value", ""),
@@ -187,29 +188,33 @@ def test_malformed_form_is_rejected_with_the_same_error_text_as_in_go(
     assert b'"nodes"' not in port.request("GET", "/v2/keys").body
 
 
-def test_invalid_utf8_is_kept_and_invalid_percent_escapes_are_rejected(port):
-    """
-    Bytes that are not valid UTF-8 are stored unchanged, and each is shown as U+FFFD.
-    """
-    response = port.request("PUT", "/v2/keys/%ff%C3", b"value=\xff\xc3%fe\xe2\x82%AC")
-    assert response.status == 201
-    body = response.body.decode()
+def test_stored_key_and_value_that_are_not_utf8_stay_usable(port):
+    """Each invalid byte is shown as U+FFFD."""
+    stored = Command(Op.SET, "/\udcff\udcc3", b"\xff\xc3\xfe\xe2\x82\xac")
+    port.v2.apply(index=1, time_ns=0, body=encode_command(stored))
+    body = port.request("GET", "/v2/keys/%ff%C3").body.decode()
     assert '"key":"/\\ufffd\\ufffd"' in body
     assert '"value":"\\ufffd\\ufffd\\ufffd\u20ac"' in body
     form = b"value=2&prevValue=%ff\xc3\xfe%e2%82%ac"
     assert port.request("PUT", "/v2/keys/%ff%c3", form).status == 200
     assert port.request("GET", "/v2/keys/%ff").status == 404
+    output, _ = port.fetch(b"DELETE /v2/keys/\xff\xc3 HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    assert output.startswith(b"HTTP/1.1 200 OK\r\n")
+
+
+def test_invalid_percent_escapes_are_rejected(port):
     assert validation_error(port, "PUT", "value=%zz") == (
         210,
         'invalid URL escape "%zz"',
     )
     output, _ = port.fetch("GET /v2/keys/%zz HTTP/1.1\r\nHost: kvd\r\n\r\n")
     assert output.startswith(b"HTTP/1.1 400 Bad Request\r\n")
-    output, _ = port.fetch(b"GET /v2/keys/\xff\xc3 HTTP/1.1\r\nHost: kvd\r\n\r\n")
-    assert output.startswith(b"HTTP/1.1 200 OK\r\n")
 
 
 FORM_TYPE = "application/x-www-form-urlencoded"
+NO_VALUE = (
+    f'the body has no field "value"; send value=... with the content type {FORM_TYPE}'
+)
 # Content-Type, the stored value, and the error cause.
 TYPES = [
     (FORM_TYPE, "v", None),
@@ -224,11 +229,11 @@ TYPES = [
     (f"{FORM_TYPE}; a=b c", None, "mime: invalid media parameter"),
     ("a/b; c=d; c=d", None, "mime: duplicate parameter name"),
     ("a/b; c=d; C=e", None, "mime: duplicate parameter name"),
-    ("text/plain", "", None),
-    ("multipart/form-data; boundary=x", "", None),
-    ("application/json", "", None),
-    ("text", "", None),
-    ("", "", None),
+    ("text/plain", None, NO_VALUE),
+    ("multipart/form-data; boundary=x", None, NO_VALUE),
+    ("application/json", None, NO_VALUE),
+    ("text", None, NO_VALUE),
+    ("", None, NO_VALUE),
     (";", None, "mime: invalid media type"),
     ("/x", None, "mime: invalid media type"),
     ("a b", None, "mime: invalid media type"),
@@ -250,6 +255,82 @@ def test_content_type_determines_whether_the_body_is_parsed_as_a_form(
         assert body["node"]["value"] == stored
     else:
         assert (body["errorCode"], body["cause"]) == (210, text)
+
+
+def write(port, line: str, body: bytes, kind: str = FORM_TYPE, *, chunked=False):
+    """Send a write to ``/a``, which holds "old". Return the status and the value."""
+    port.request("PUT", "/v2/keys/a", "value=old")
+    method, _, query = line.partition(" ")
+    framing = f"Content-Length: {len(body)}"
+    if chunked:
+        framing = "Transfer-Encoding: chunked"
+        body = b"%x\r\n%b\r\n" % (len(body), body) * bool(body) + b"0\r\n\r\n"
+    head = (
+        f"{method} /v2/keys/a?{query} HTTP/1.1\r\nHost: k\r\n"
+        f"Content-Type: {kind}\r\n{framing}\r\n\r\n"
+    )
+    (response,) = port.read(port.fetch(head.encode() + body)[0])
+    stored = json.loads(port.request("GET", "/v2/keys/a").body).get("node", {})
+    return response.status, stored.get("value")
+
+
+JSON = "application/json"
+LONG = b"x" * 300_000
+MISREAD_WRITES = {
+    "JSON": ("PUT", b'{"value": "new"}', JSON),
+    "JSON with an option in the URL": ("PUT ttl=5", b'{"value": "new"}', JSON),
+    "JSON sent as a form": ("PUT", b'{"value": "new"}', FORM_TYPE),
+    "two bytes of text": ("PUT", b"42", "text/plain"),
+    "no field name": ("PUT", b"new", FORM_TYPE),
+    "no field name, in order": ("POST", b"new", FORM_TYPE),
+    "another field name": ("PUT", b"val=new&ttl=5", FORM_TYPE),
+    "capital letter": ("PUT", b"Value=new", FORM_TYPE),
+    "long text": ("PUT", b"value=" + LONG, "text/plain"),
+    "long form without a field name": ("PUT", LONG, FORM_TYPE),
+    "GBK": ("PUT", b"value=%C4%E3%BA%C3", FORM_TYPE),
+    "GBK in the URL": ("PUT value=%C4%E3%BA%C3", b"", FORM_TYPE),
+    "long binary value": ("PUT", b"value=%ff" + LONG, FORM_TYPE),
+    "prevExists": ("PUT", b"value=new&prevExists=false", FORM_TYPE),
+    "prevexist": ("PUT prevexist=false", b"value=new", FORM_TYPE),
+    "prev_value": ("PUT prev_value=x", b"value=new", FORM_TYPE),
+    "prevIdnex": ("DELETE prevIdnex=9", b"", FORM_TYPE),
+    "condition in the body of a DELETE": ("DELETE", b"prevValue=x", FORM_TYPE),
+}
+
+
+@pytest.mark.parametrize("chunked", [False, True])
+@pytest.mark.parametrize("name", MISREAD_WRITES)
+def test_write_that_cannot_be_stored_as_meant_is_rejected(port, name, chunked):
+    assert write(port, *MISREAD_WRITES[name], chunked=chunked) == (400, "old")
+
+
+@pytest.mark.parametrize("chunked", [False, True])
+@pytest.mark.parametrize(
+    ("line", "body", "kind", "stored"),
+    [
+        ("PUT", b"", JSON, ""),
+        ("PUT unknown=1", b"{}", JSON, ""),
+        ("PUT", b"value=", FORM_TYPE, ""),
+        ("PUT unknown=1", b"ttl=5&prevExist=true", FORM_TYPE, ""),
+        ("PUT value=new", b'{"other": 1}', JSON, "new"),
+        ("PUT refresh=true&ttl=5", b'{"other": 1}', JSON, "old"),
+        ("PUT", b"value=new&prevIndex=0", FORM_TYPE, "new"),
+        ("PUT maxRetries=3&prevNode=1", b"value=new", FORM_TYPE, "new"),
+        ("PUT prevExist=true&prevExists=true", b"value=new", FORM_TYPE, "new"),
+        ("PUT", b"value=%E4%BD%A0", FORM_TYPE, "\u4f60"),
+        ("DELETE prevValue=old", b"prevValue=old", FORM_TYPE, None),
+    ],
+)
+def test_write_that_loses_nothing_is_accepted(port, line, body, kind, stored, chunked):
+    assert write(port, line, body, kind, chunked=chunked) == (200, stored)
+
+
+@pytest.mark.parametrize("method", ["PUT", "POST"])
+def test_new_key_that_is_not_utf8_is_rejected(port, method):
+    response = port.request(method, "/v2/keys/%C4%E3", "value=1")
+    assert response.status == 400
+    assert b"the key is not UTF-8" in response.body
+    assert port.v2.index == 0
 
 
 def test_get_head_and_delete_ignore_body_and_content_type(port):

@@ -8,6 +8,7 @@ import pytest
 
 from kvd.errors import KvdError, RequestError, UnavailableReason
 from kvd.store.v2.commands import Command, Op, decode_command, encode_command
+from tests.support.stepped_node import OWN
 
 SECOND = 10**9
 NOW_NS = 1_700_000_000 * SECOND
@@ -78,7 +79,7 @@ def test_proposed_command_includes_every_request_parameter(port):
         ("/v2/keys/a/", "/a"),
         ("/v2/keys/%2561", "/%61"),
         ("/v2/keys/a%00b%3fc%23d", "/a\x00b?c#d"),
-        ("/v2/keys/%ff", "/\udcff"),
+        ("/v2/keys/%c3%a9", "/\u00e9"),
         ("/v2/keys/...", "/..."),
         ("/v2/keys/0/members/1f/attributes", "/0/members/1f/attributes"),
     ],
@@ -144,7 +145,7 @@ def test_novalueonsuccess_option_applies_only_to_writes_that_set_a_value(port):
     assert port.request("PUT", f"/v2/keys/a?prevExist=true&{brief}").status == 404
 
 
-def test_head_request_is_served_like_a_non_quorum_get_without_a_body(port):
+def test_head_request_is_served_like_a_get_without_a_body(port):
     port.request("PUT", "/v2/keys/a", "value=1")
     get = port.request("GET", "/v2/keys/a")
     head = port.request("HEAD", "/v2/keys/a?quorum=true")
@@ -165,10 +166,74 @@ def test_quorum_get_waits_for_a_read_index(port, read):
     assert [a.status for a in read(client.output)] == [200, 404]
 
 
-def test_non_quorum_get_is_served_without_contacting_other_members(port):
-    port.request("GET", "/v2/keys/a")
+def send(port, line: str, headers: str = ""):
+    return port.connect().send(f"{line} HTTP/1.1\r\nHost: k\r\n{headers}\r\n")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "GET /v2/keys/a",
+        "HEAD /v2/keys/a",
+        "GET /v2/keys/a?recursive=true&wait=false",
+        "HEAD /v2/keys/a?quorum=true",
+    ],
+)
+def test_read_waits_for_a_read_index_by_default(port, line):
+    client = send(port, line)
+    assert client.output == b""
+    port.settle()
+    assert client.output.startswith(b"HTTP/1.1 404 ")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "GET /v2/keys/?quorum=false",
+        "HEAD /v2/keys/?quorum=0",
+        "GET /v2/keys/a?wait=true",
+    ],
+)
+def test_local_read_and_watch_need_no_leader(port, line):
+    port.member.lose_leader()
+    assert send(port, line).output.startswith(b"HTTP/1.1 200 ")
     assert not port.member.reads
-    assert not port.member.proposals
+
+
+def test_default_read_without_a_quorum_names_the_local_read(port, read):
+    client = send(port, "GET /v2/keys/a")
+    port.member.time_out()
+    (response,) = read(client.output)
+    assert response.status == 500
+    cause = json.loads(response.body)["cause"]
+    assert cause.startswith("etcdserver: request timed out; quorum=false ")
+
+
+def test_concurrent_reads_share_one_heartbeat_round(port):
+    before = port.member.raft.heartbeat.round
+    clients = [send(port, "GET /v2/keys/") for _ in range(64)]
+    port.settle()
+    assert all(client.output.startswith(b"HTTP/1.1 200 ") for client in clients)
+    assert port.member.raft.heartbeat.round == before + 1
+
+
+@pytest.mark.parametrize("query", ["", "?quorum=true"])
+def test_sole_voter_serves_a_linearizable_read_at_once(make_port, query):
+    port = make_port(members=(OWN,))
+    port.request("PUT", "/v2/keys/a", "value=1")
+    assert b'"value":"1"' in send(port, f"GET /v2/keys/a{query}").output
+
+
+def test_sole_voter_applies_its_committed_entries_before_a_read(make_port):
+    port = make_port(members=(OWN,))
+    raft = port.member.raft
+    send(port, "PUT /v2/keys/a?value=1")
+    port.member.send_proposals()
+    raft.commit = raft.log.last
+    client = send(port, "GET /v2/keys/a")
+    assert client.output == b""
+    port.settle()
+    assert b'"value":"1"' in client.output
 
 
 # code, status, message
