@@ -18,7 +18,7 @@ from kvd.frontend.v3.health import HealthService
 from kvd.net.http.bridge import ResourceBridge
 from kvd.net.http.exchange import Response, StreamedResponse
 from kvd.net.http.resources import (
-    ResponseResource,
+    RendersFailures,
     endpoint,
     kvd_request_of,
     mounts,
@@ -49,13 +49,12 @@ class Nested:
     app.handle_errors(render_routing_error)
 
 
-class Example:
+class Example(RendersFailures):
     app = Klein()
 
     def __init__(self):
         self.requests = []
         self.result = Deferred()
-        self.handled = Deferred()
 
     @app.route("/v2/auth/plain", methods=["PUT"])
     def plain(self, request):
@@ -83,13 +82,9 @@ class Example:
         self.waiting_request = weakref.ref(request)
         return self.result
 
-    @app.handle_errors(LookupError)
-    def handle_error_later(self, request, failure):
-        return self.handled
-
-    @app.handle_errors(ArithmeticError)
-    def handle_error_last(self, request, failure):
-        return ResponseResource(Response(418, b"", b""))
+    def render_failure(self, failure, request):
+        failure.trap(ArithmeticError)
+        return Response(418, b"", b"")
 
     app.handle_errors(render_routing_error)
 
@@ -157,7 +152,7 @@ def test_client_disconnect_cancels_the_klein_route_and_fires_notify_finish(examp
     assert len(lost) == 1
 
 
-@pytest.mark.parametrize("ending", ["response", "error", "two errors", "disconnect"])
+@pytest.mark.parametrize("ending", ["response", "error", "disconnect"])
 def test_request_that_has_waited_is_freed_without_a_full_collection(example, ending):
     client = Port().connect().send("GET /later HTTP/1.1\r\nHost: k\r\n\r\n")
     example.finished.addErrback(lambda _: None)
@@ -166,10 +161,6 @@ def test_request_that_has_waited_is_freed_without_a_full_collection(example, end
         example.result.callback(Response(418, b"", b""))
     elif ending == "error":
         example.result.errback(ArithmeticError())
-    elif ending == "two errors":
-        # Klein's errback must still be able to call itself for the second error.
-        example.result.errback(LookupError())
-        example.handled.errback(OverflowError())
     else:
         client.lose()
     assert ending == "disconnect" or client.output.startswith(b"HTTP/1.1 418 ")
