@@ -8,10 +8,8 @@ from functools import partial
 from inspect import iscoroutine
 
 import attrs
-from twisted.internet.defer import Deferred
 
 from kvd.base.timers import OneShotTimer
-from kvd.base.twisted_compat import awaiting_coroutines
 from kvd.testing.clock import SimulatedProcess, Timer, VirtualTime
 from kvd.testing.memory.errors import TooManyIterations
 
@@ -22,7 +20,7 @@ _SAMPLED_CALLS = 200
 
 
 def describe_timer(timer: Timer) -> str:
-    """Name the function or coroutine that a timer will run, for error messages."""
+    """Name the function that a timer will run, for error messages."""
     function: object = timer.function
     process = timer.process
     if process is not None and function == process.run:
@@ -31,10 +29,6 @@ def describe_timer(timer: Timer) -> str:
         function = timer.args[-1]
     while isinstance(function, partial):
         function = function.func
-    deferred = getattr(function, "__self__", None)
-    if isinstance(deferred, Deferred):
-        for coroutine in awaiting_coroutines(deferred):
-            return describe_await_location(coroutine)
     module = getattr(function, "__module__", "")
     name = getattr(function, "__qualname__", repr(function))
     return f"{module}.{name}" if module else name

@@ -10,7 +10,6 @@ import OpenSSL
 import pytest
 from OpenSSL import SSL
 from twisted.internet.abstract import FileDescriptor
-from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactor
 from twisted.logger import LogPublisher
@@ -137,7 +136,6 @@ def test_optimizations_fall_back_if_a_private_twisted_name_is_missing():
     assert compat.openssl_bindings(other) is None
     assert compat.openssl_handles(other) is None
     assert compat.has_unsent_data(other)
-    assert not list(compat.awaiting_coroutines(other))
 
 
 def test_installed_pyopenssl_has_the_private_attributes_that_kvd_uses():
@@ -154,18 +152,6 @@ def test_unsent_transport_data_is_detected_before_and_after_a_partial_write():
         step()
         seen.append(compat.has_unsent_data(transport))
     assert seen == [False, True, True, False]
-
-
-def test_coroutine_awaiting_a_deferred_can_be_found_from_that_deferred():
-    deferred = Deferred()
-
-    async def wait():
-        await deferred
-
-    coroutine = wait()
-    Deferred.fromCoroutine(coroutine)
-    assert set(compat.awaiting_coroutines(deferred)) == {coroutine}
-    deferred.callback(None)
 
 
 def test_listing_log_observers_fails_clearly_on_an_unsupported_twisted_release():

@@ -198,15 +198,12 @@ def test_timeout_error_of_a_wait_lists_the_active_injected_faults(cluster):
 
 
 def test_timeout_error_of_a_wait_lists_the_pending_timers(member):
-    async def keep_alive():
-        await deferLater(member.clock, 60)
+    def keep_alive():
+        pass
 
-    kept = Deferred.fromCoroutine(keep_alive())
-    kept.addErrback(lambda _: None)
+    kept = member.clock.callLater(60, keep_alive)
 
-    with pytest.raises(
-        WaitTimeout, match=r"pending timers: \S*keep_alive \(line \d+\) in 50"
-    ):
+    with pytest.raises(WaitTimeout, match=r"pending timers: \S*keep_alive in 50"):
         member.result_of(Deferred(), seconds=10)
     kept.cancel()
 
