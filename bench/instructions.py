@@ -47,12 +47,13 @@ TOTAL = re.compile(r"^(?:summary|totals): (\d+)", re.MULTILINE)
 PROGRAM = """
 import signal, threading, time
 from functools import partial
-from kvd.base.process import gc_pauses, host
+from kvd.base.process import gc_pauses, standalone
 gc_pauses.LONG_SECONDS = gc_pauses.WORK_SECONDS = float("inf")
 idle = threading.Thread(target=threading.Event().wait, daemon=True)
 idle.start()
 clock = partial(lambda: time.monotonic() / 100)
-host.use_monotonic_clock = partial(host.use_monotonic_clock, monotonic=clock)
+use_clock = standalone.use_monotonic_clock
+standalone.use_monotonic_clock = partial(use_clock, monotonic=clock)
 def stop_clock(reactor):
     due = [it for it in reactor.getDelayedCalls() if it.getTime() <= reactor.seconds()]
     state = time.clock_gettime, (time.pthread_getcpuclockid(idle.ident),), {}, None

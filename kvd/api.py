@@ -7,7 +7,8 @@ package may change between releases.
 
 from kvd.base.process.clock import use_monotonic_clock
 from kvd.base.process.exit_status import ExitStatus
-from kvd.base.process.host import Embedded, Standalone
+from kvd.base.process.host import Embedded
+from kvd.base.process.standalone import Standalone
 from kvd.errors import ConfigError, InvariantViolated, KvdError, StorageError
 from kvd.server.options.keywords import Config
 from kvd.server.options.load import Loaded, load

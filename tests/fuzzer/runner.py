@@ -16,7 +16,7 @@ from functools import partial
 import attrs
 from twisted.logger import globalLogPublisher
 
-from kvd.base.process import host
+from kvd.base.process import standalone
 from kvd.base.process.gc_pauses import YOUNG_MAX, GcPauseMonitor
 from kvd.base.timers import Timers
 from kvd.net.http.long_responses import BodyWriter
@@ -397,13 +397,13 @@ def prepare(clock) -> Member:
 
 def _collect_garbage_as_in_production(member: Member) -> None:
     """Make full collections rare, so that aged cycles leak, and the others short."""
-    gc.set_threshold(YOUNG_MAX, host._GC_MIDDLE, host._GC_OLD)
+    gc.set_threshold(YOUNG_MAX, standalone._GC_MIDDLE, standalone._GC_OLD)
     # The monitor reads the real time, which a search with counted calls must not.
     if isinstance(member.virtual_time.clock, CpuClock):
         pauses = GcPauseMonitor(seconds=time.thread_time)
         pauses.start()
         timers = Timers(member.reactor, member.problems.append)
-        timers.every(host._GC_CHECK_SECONDS, pauses.collect_if_overdue)
+        timers.every(standalone._GC_CHECK_SECONDS, pauses.collect_if_overdue)
 
 
 def measure_here(member: Member, case: dict) -> Outcome:

@@ -27,9 +27,10 @@ from twisted.python.failure import Failure
 from kvd.base.completion import completion_of
 from kvd.base.process.descriptors import ConnectionLimits
 from kvd.base.process.exit_status import ExitStatus, exit_after_shutdown
-from kvd.base.process.host import Embedded, Process, StallWatchdog
+from kvd.base.process.host import Embedded, Process
 from kvd.base.process.key_files import read_before_dropping_privileges
 from kvd.base.process.logs import log_startup_banner
+from kvd.base.process.stalls import StallWatchdog
 from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.base.reactor import Reactor
 from kvd.base.services import FunctionService, ServiceStack

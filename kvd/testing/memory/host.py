@@ -11,7 +11,8 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
-from kvd.base.process.host import Embedded, StallWatchdog
+from kvd.base.process.host import Embedded
+from kvd.base.process.stalls import StallWatchdog
 from kvd.config import Config
 from kvd.frontend.passwords.checks import LowPriorityThreads
 from kvd.server.components import Components, Environment

@@ -21,36 +21,14 @@ from twisted.logger import (
 
 from kvd.base.process.descriptors import ConnectionLimits, ResourceLimits
 from kvd.base.process.exit_status import ExitStatus, exit_after_shutdown
-from kvd.base.process.host import Embedded, StallWatchdog, Standalone
+from kvd.base.process.host import Embedded
 from kvd.base.process.log_writer import LogWriter
 from kvd.base.process.logs import Logs, Outputs
+from kvd.base.process.standalone import Standalone
 from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.errors import ConfigError
 from tests.unit.base.process.descriptors_helpers import Descriptors
 from tests.unit.base.process.log_helpers import ImmediateWriter
-
-
-def test_watchdog_measures_reactor_stalls():
-    clock = Clock()
-    watchdog = StallWatchdog(clock=clock, interval_seconds=0.1, limit_seconds=0.25)
-    lines = []
-    globalLogPublisher.addObserver(lines.append)
-    try:
-        watchdog.start()
-        for step in (0.1, 0.1, 0.3, 0.1, 1.1, 0.1):
-            clock.advance(step)
-    finally:
-        globalLogPublisher.removeObserver(lines.append)
-    watchdog.stop()
-    watchdog.stop()
-    assert watchdog.stalls == 1
-    assert watchdog.longest_seconds == pytest.approx(1.0)
-    assert sum(watchdog.lag_seconds.counts) == 6  # the 1.1 s stall is a single sample
-    assert watchdog.lag_seconds.total == pytest.approx(1.2)
-    (line,) = lines
-    assert line["log_level"].name == "warn"
-    assert line["milliseconds"] == 1000
-    assert clock.getDelayedCalls() == []
 
 
 def test_systemd_is_notified_of_what_startup_is_waiting_for_and_of_readiness():
@@ -371,21 +349,3 @@ def test_each_young_generation_collection_scans_only_part_of_a_large_heap():
 def test_embedded_member_does_not_publish_the_command_line_of_its_host():
     """The member cannot know which of another program's flags are secret."""
     assert Embedded().command_line == ()
-
-
-@pytest.mark.parametrize(("waited", "blames_cpu"), [(0.9, True), (0.1, False)])
-def test_watchdog_blames_the_cpu_only_if_the_thread_waited_for_it(
-    log_lines, waited, blames_cpu
-):
-    clock = Clock()
-    watchdog = StallWatchdog(
-        clock=clock,
-        interval_seconds=0.1,
-        limit_seconds=0.25,
-        cpu_wait_seconds=iter([50, 50 + waited]).__next__,
-    )
-    watchdog.start()
-    clock.advance(1.1)
-    watchdog.stop()
-    (line,) = log_lines
-    assert ("check the CPU limit" in line) == blames_cpu
