@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
@@ -22,6 +23,8 @@ SLOW_SECONDS: Final = 0.010  # etcd's recommended p99 fsync latency
 BAD_SECONDS: Final = 0.100
 LOW_SPACE_BYTES: Final = 256 << 20
 _FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds_bucket"
+# The kernel escapes only spaces, tabs, line feeds and backslashes in a mount point.
+_OCTAL_ESCAPE: Final = re.compile(r"\\([0-7]{3})")
 _MEMORY: Final = frozenset({"tmpfs", "ramfs"})
 _NETWORK: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs"})
 
@@ -102,7 +105,7 @@ def file_system_type(directory: str, mounts: str) -> str:
         fields = line.split(" ")
         if len(fields) < 3:
             continue
-        mount_point = fields[1].encode("utf-8").decode("unicode_escape")
+        mount_point = _OCTAL_ESCAPE.sub(lambda it: chr(int(it[1], 8)), fields[1])
         inside = directory == mount_point or directory.startswith(
             mount_point.rstrip("/") + "/"
         )

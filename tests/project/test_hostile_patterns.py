@@ -49,6 +49,7 @@ WORST = {
         option("a", "%"),
         *(b"a://" + option(unit, "%") for unit in ("a", "a.", "/%41")),
     ],
+    "kvd.health.disk._OCTAL_ESCAPE": [option("\\00", "!")],
     "kvd.net.client_core._BASIC_CHALLENGE": [
         option(unit, "!") for unit in (" ", ", ", ",basi")
     ],

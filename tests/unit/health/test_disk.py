@@ -23,6 +23,8 @@ tmpfs /run tmpfs rw 0 0
 proc /proc proc rw 0 0
 /dev/sdb1 /srv/my\\040data xfs rw 0 0
 server:/x /srv/net nfs4 rw 0 0
+tmpfs /mnt/données tmpfs rw 0 0
+tmpfs /mnt/a\\134n\udcff tmpfs rw 0 0
 bad
 tmpfs /srv/twice tmpfs rw 0 0
 /dev/sdc1 /srv/twice ext4 rw 0 0
@@ -97,6 +99,8 @@ def test_fsync_latency_is_rated_by_the_slowest_sample_if_there_are_few_samples()
         ("/runner", "ext4"),
         ("/srv/my data/kvd", "xfs"),
         ("/srv/twice/x", "ext4"),
+        ("/mnt/données/kvd", "tmpfs"),
+        ("/mnt/a\\n\udcff", "tmpfs"),
     ],
 )
 def test_file_system_type_is_found_from_the_mount_table(directory, kind):
