@@ -56,6 +56,7 @@ class Standalone:
     :param handshakes_max: the number of TLS handshakes to reserve file descriptors for.
     :param notify: sends a message to the process supervisor, like systemd's
         ``sd_notify``. None if there is no supervisor.
+    :param watchdog_seconds: the supervisor expects a sign of life this often, or 0.
     :param hang_seconds: terminate the process if one reactor iteration uses this much
         CPU time. 0 disables the check.
     :param launcher: the ``twistd`` command that waits for this daemon to start, if any.
@@ -71,6 +72,7 @@ class Standalone:
     _notify: Callable[[str], None] | None = attrs.field(default=None, alias="notify")
     _hang_seconds: float = attrs.field(default=0, alias="hang_seconds")
     _launcher: DaemonLauncher = attrs.field(factory=DaemonLauncher, alias="launcher")
+    _watchdog_seconds: float = attrs.field(default=0, alias="watchdog_seconds")
 
     def __attrs_post_init__(self) -> None:
         self._pauses = GcPauseMonitor()
@@ -125,11 +127,24 @@ class Standalone:
             partial(self._log.failure, "internal error during garbage collection"),
         )
         timers.every(_GC_CHECK_SECONDS, self._pauses.collect_if_overdue)
+        self._start_notifications()
         main_loop.use_fast_event_dispatch(self._reactor)
         self.iteration_times = main_loop.measure_iterations(self._reactor)
         if problems:
             raise ConfigError(problems)
         return connection_limits
+
+    def _start_notifications(self) -> None:
+        """Tell the supervisor that the reactor is alive, and when it shuts down."""
+        self._reactor.addSystemEventTrigger(
+            "before", "shutdown", partial(self._notify_supervisor, "STOPPING=1")
+        )
+        if self._watchdog_seconds:
+            on_error = partial(self._log.failure, "internal error in the watchdog")
+            Timers(self._reactor, on_error).every(
+                self._watchdog_seconds / 2,
+                partial(self._notify_supervisor, "WATCHDOG=1"),
+            )
 
     def on_hangup(self, callback: Callable[[], None]) -> None:
         self._hangups.append(callback)
@@ -159,14 +174,15 @@ class Standalone:
         self._trimmer.trim_heap()
 
     def waiting(self, what: str) -> None:
+        # A member that waits for others has started: they may be launched after it.
+        self._launcher.report_started()
         self._notify_supervisor(f"STATUS=waiting for {what}")
 
     def serving(self) -> None:
+        self._launcher.report_started()
         self._notify_supervisor("READY=1\nSTATUS=serving client requests")
 
     def _notify_supervisor(self, message: str) -> None:
-        # A member that waits for others has started: they may be launched after it.
-        self._launcher.report_started()
         if self._notify is None:
             return
         try:

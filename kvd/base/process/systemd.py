@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import socket
+from collections.abc import Mapping
 from typing import Final
 
 EXIT_NO_RESTART: Final = 78
@@ -24,3 +26,14 @@ def notify(path: str, message: str) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
         sender.setblocking(False)
         sender.sendto(message.encode(), address)
+
+
+def watchdog_seconds(environ: Mapping[str, str]) -> float:
+    """
+    Return the unit's ``WatchdogSec=`` if it applies to this process, or else 0.
+
+    The variables are described in ``sd_watchdog_enabled(3)``.
+    """
+    microseconds, pid = environ.get("WATCHDOG_USEC", ""), str(os.getpid())
+    is_enabled = microseconds.isdecimal() and environ.get("WATCHDOG_PID", pid) == pid
+    return int(microseconds) / 1e6 if is_enabled else 0.0

@@ -19,13 +19,14 @@ from twisted.logger import (
     globalLogPublisher,
 )
 
+from kvd.base.process import standalone
 from kvd.base.process.descriptors import ConnectionLimits, ResourceLimits
 from kvd.base.process.exit_status import ExitStatus, exit_after_shutdown
 from kvd.base.process.host import Embedded
 from kvd.base.process.log_writer import LogWriter
 from kvd.base.process.logs import Logs, Outputs
 from kvd.base.process.standalone import Standalone
-from kvd.base.process.systemd import EXIT_NO_RESTART
+from kvd.base.process.systemd import EXIT_NO_RESTART, watchdog_seconds
 from kvd.errors import ConfigError
 from tests.unit.base.process.descriptors_helpers import Descriptors
 from tests.unit.base.process.log_helpers import ImmediateWriter
@@ -349,3 +350,29 @@ def test_each_young_generation_collection_scans_only_part_of_a_large_heap():
 def test_embedded_member_does_not_publish_the_command_line_of_its_host():
     """The member cannot know which of another program's flags are secret."""
     assert Embedded().command_line == ()
+
+
+@pytest.mark.usefixtures("restore_process")
+@pytest.mark.parametrize(
+    ("environ", "signs_of_life"),
+    [
+        ({"WATCHDOG_USEC": "4000000"}, 5),
+        ({"WATCHDOG_USEC": "4000000", "WATCHDOG_PID": "{own}"}, 5),
+        ({"WATCHDOG_USEC": "4000000", "WATCHDOG_PID": "1{own}"}, 0),
+        ({}, 0),
+    ],
+)
+def test_systemd_gets_signs_of_life_and_learns_of_the_shutdown(
+    monkeypatch, environ, signs_of_life
+):
+    monkeypatch.setattr(standalone, "use_monotonic_clock", lambda _: None)
+    environ = {name: value.format(own=os.getpid()) for name, value in environ.items()}
+    output, triggers, reactor = [], [], FakeReactor()
+    reactor.addSystemEventTrigger = lambda *trigger: triggers.append(trigger)
+    seconds = watchdog_seconds(environ)
+    Standalone(reactor, notify=output.append, watchdog_seconds=seconds).prepare()
+    reactor.pump([0.1] * 105)
+    for phase, event, call in triggers:
+        if (phase, event) == ("before", "shutdown"):
+            call()
+    assert output == ["WATCHDOG=1"] * signs_of_life + ["STOPPING=1"]
