@@ -9,12 +9,15 @@ connection are not charged either, and a hostile client can fill all of them at 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Final
 
 import attrs
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
+from kvd.base.class_logger import ClassLogger
+from kvd.base.timers import Timers
 from kvd.config import Config
 from kvd.config.options import PROCESS_BYTES
 
@@ -37,9 +40,10 @@ _DISCONNECTS_PER_CHECK: Final = 128
 # An upper bound for the rate at which clients can fill the memory.
 _GROWTH_BYTES_PER_SECOND: Final = 1 << 30
 _CHECK_SECONDS_MIN: Final = 0.005
+_RESIZE_CHECK_SECONDS: Final = 5.0
 
 
-@attrs.define(kw_only=True)
+@attrs.define(kw_only=True, slots=False)
 class MemoryBackstop:
     """
     Compares the resident memory with what the store and the clients' budget explain.
@@ -52,7 +56,10 @@ class MemoryBackstop:
     :param shed_handshakes: aborts up to that many TLS handshakes; returns how many.
     :param trim: returns freed memory to the system, unless that has been slow.
     :param force_trim: does so even then.
+    :param usable_bytes: returns the memory that the system allows the process now.
     """
+
+    _log = ClassLogger()
 
     _config: Config
     _clock: IReactorTime
@@ -64,6 +71,7 @@ class MemoryBackstop:
     _shed_handshakes: Callable[[int], int]
     _trim: Callable[[], None]
     _force_trim: Callable[[], None]
+    _usable_bytes: Callable[[], int]
     # The heap rarely shrinks as far as the data does, so the peak is what counts.
     _peak_bytes: int = attrs.field(default=0, init=False)
     # The least resident memory since transfers were last canceled at once.
@@ -71,20 +79,45 @@ class MemoryBackstop:
     _next_trim_at: float = attrs.field(default=0.0, init=False)
     _check_call: IDelayedCall | None = attrs.field(default=None, init=False)
 
+    def __attrs_post_init__(self) -> None:
+        self._limit_bytes = self._config.memory_limit_bytes
+        self._timers = Timers(
+            self._clock,
+            partial(self._log.failure, "internal error while reading the memory limit"),
+        )
+
     def start(self) -> None:
         """End transfers and connections whenever the memory limit is almost reached."""
+        follow = partial(self._follow_limit, self._usable_bytes())
+        self._timers.every(_RESIZE_CHECK_SECONDS, follow)
         self._check_headroom()
 
     def stop(self) -> None:
         """Stop what :meth:`start` began."""
+        self._timers.stop()
         if self._check_call is not None:
             self._check_call.cancel()
             self._check_call = None
 
+    def _follow_limit(self, usable_at_start: int) -> None:
+        """Adopt the limit of a container that was resized in place."""
+        usable, limit = self._usable_bytes(), self._config.memory_limit_bytes
+        if usable != usable_at_start:
+            # A resize can lower, but not raise, a limit that the operator has set.
+            limit = usable if limit == usable_at_start else min(limit, usable)
+        if limit != self._limit_bytes:
+            self._limit_bytes = limit
+            self._log.warn(
+                "the memory limit has changed to {mebibytes} MiB; restart this member "
+                "to fit its default quota and client limits to it",
+                mebibytes=limit >> 20,
+            )
+
     def _check_headroom(self) -> None:
-        limit = self._config.memory_limit_bytes
+        limit = self._limit_bytes
         headroom = _CRITICAL * limit - self._resident_bytes()
         seconds = max(headroom / _GROWTH_BYTES_PER_SECOND, _CHECK_SECONDS_MIN)
+        seconds = min(seconds, _RESIZE_CHECK_SECONDS)
         self._check_call = self._clock.callLater(seconds, self._check_headroom)
         has_canceled = self._cancel_transfers_if_exhausted()
         if headroom >= 0:
@@ -112,7 +145,7 @@ class MemoryBackstop:
         """
         resident = self._resident_bytes()
         self._low_water_bytes = min(self._low_water_bytes, resident)
-        is_exhausted = resident > _EXHAUSTED * self._config.memory_limit_bytes
+        is_exhausted = resident > _EXHAUSTED * self._limit_bytes
         has_grown = resident > self._low_water_bytes + _REGROWTH_BYTES
         return is_exhausted and has_grown and self._cancel_idle_transfers()
 
@@ -132,10 +165,7 @@ class MemoryBackstop:
     def idle_seconds_max(self) -> float:
         """Return how long a transfer may be idle now; infinite if memory is fine."""
         self.record_usage()
-        limit, budget = (
-            self._config.memory_limit_bytes,
-            self._config.client_memory_bytes,
-        )
+        limit, budget = self._limit_bytes, self._config.client_memory_bytes
         allowed = min(
             PROCESS_BYTES + _BUDGETS * budget + self._peak_bytes, _HIGH * limit
         )

@@ -16,7 +16,7 @@ def make_backstop(
     mib, *, limit_mib=512, clock=None, connections=(0,), pending=(), transfers=()
 ):
     """
-    :param mib: the ``resident``, ``store`` and ``trimmable`` sizes.
+    :param mib: the ``resident``, ``store``, ``trimmable`` and ``usable`` sizes.
     :param connections: the further MiB that each connection uses.
     :param pending: the same for each TLS handshake.
     :param transfers: the same for each transfer that waits for its client.
@@ -52,6 +52,7 @@ def make_backstop(
         shed_handshakes=shed_handshakes,
         trim=trim,
         force_trim=trim,
+        usable_bytes=lambda: mib.get("usable", limit_mib) * MIB,
     )
     return backstop
 
@@ -162,7 +163,7 @@ def test_slow_trim_leaves_half_of_the_time_for_other_work():
     clock = Clock()
     backstop = make_backstop({"resident": 900}, clock=clock, connections=[0] * 2000)
     attrs.evolve(backstop, force_trim=trim_slowly).start()
-    (next_check,) = clock.getDelayedCalls()
+    next_check = min(clock.getDelayedCalls(), key=lambda call: call.getTime())
     assert 0.1 <= next_check.getTime() - clock.seconds() < 0.11
 
 
@@ -175,3 +176,30 @@ def test_slow_trim_is_not_repeated_for_each_transfer():
             backstop.idle_seconds_max()
         clock.advance(1)
         assert clock.seconds() == pytest.approx(sweeps * 1.01)
+
+
+@pytest.mark.parametrize(
+    ("usable_at_start", "usable", "resident", "new_limit"),
+    [
+        (512, 256, 250, 256),
+        (512, 1024, 500, 1024),
+        (4096, 256, 250, 256),  # The limit of 512 MiB comes from the option.
+        (4096, 8192, 500, None),
+        (512, 512, 500, None),
+    ],
+)
+def test_backstop_follows_a_container_that_is_resized_in_place(
+    log_lines, usable_at_start, usable, resident, new_limit
+):
+    mib, clock = {"resident": 100, "store": 100, "usable": usable_at_start}, Clock()
+    backstop = make_backstop(mib, clock=clock)
+    backstop.start()
+    mib["usable"] = usable
+    clock.pump([5, 5, 5])
+    mib["resident"] = resident
+    is_critical = resident > 0.95 * (new_limit or 512)
+    assert (backstop.idle_seconds_max() == 0) == is_critical
+    assert len(log_lines) == (new_limit is not None)
+    assert all(f"has changed to {new_limit} MiB" in line for line in log_lines)
+    backstop.stop()
+    assert not clock.getDelayedCalls()
