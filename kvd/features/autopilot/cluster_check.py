@@ -157,7 +157,7 @@ class SingleClusterCheck:
     def _takes_precedence(self, peer: StatusReport) -> bool:
         """Return whether this member must yield to a peer of another cluster."""
         if peer.standing is Standing.UNDECIDED:
-            # That leader may be about to enter service, or be of an earlier release.
+            # That leader may be about to enter service.
             return peer.is_leader and not self._has_surveyed
         return peer.standing is Standing.IN_SERVICE
 

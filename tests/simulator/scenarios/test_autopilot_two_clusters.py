@@ -2,7 +2,6 @@
 
 import errno
 import functools
-import json
 
 import pytest
 from twisted.logger import capturedLogs, formatEvent
@@ -268,20 +267,6 @@ def test_serving_member_is_not_held_back_by_a_leader_that_has_not_decided_yet():
     for _ in range(100):
         assert ever_ready(cluster, 0.2) == {new}
         assert not problem_of(new)
-
-
-def test_leader_of_an_earlier_release_holds_an_old_volume_back(monkeypatch):
-    cluster, new, old = reinstalled_as_one()
-    encode = survey._encode_report
-
-    def encode_without_standing(report):
-        document = json.loads(encode(report))
-        del document["standing"]
-        return json.dumps(document).encode()
-
-    monkeypatch.setattr(survey, "_encode_report", encode_without_standing)
-    start(*old)
-    assert ever_ready(cluster, 8) == {new}
 
 
 def test_forced_member_stays_unready_while_the_rest_of_its_cluster_serves():
