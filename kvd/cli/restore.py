@@ -37,16 +37,19 @@ def _target(text: str) -> str:
     return text
 
 
+def _target_option(name: str, metavar: str, description: str) -> click.Option:
+    return click.Option([name], metavar=metavar, help=description, type=_target)
+
+
 _HOST_NAME: Final = re.compile(r"(?<=:)//(?!localhost:|[0-9.]+:)[-\w.]+")
 _PARAMETERS: Final = (
     argument("source", PATH, required=False),
-    click.Option(["--from"], hidden=True),
     *SOURCE_OPTIONS,
-    option(
-        "--to-time", "Restore the state at this time: 2026-12-26T14:02:59Z.", _target
+    _target_option(
+        "--to-time", "TIME", "Restore the state at this time: 2026-12-26T14:02:59Z."
     ),
-    option("--to-revision", "Restore the state at this v3 revision.", _target),
-    option("--timeline", "Use this timeline from kvctl backup list.", _target),
+    _target_option("--to-revision", "NUMBER", "Restore the state at this v3 revision."),
+    _target_option("--timeline", "NAME", "Use this timeline from kvctl backup list."),
     option("--data-dir", "An empty or new directory that is not a mount point.", PATH),
     option("--bump-revision", "Revisions to skip; 0 keeps the history.", str, "auto"),
     option("--wal-dir", "An empty or new directory for the WAL.", PATH),
@@ -80,7 +83,7 @@ def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
 
 def run(context: Context) -> None:
     """Create a data directory from the backup that the command line names."""
-    locations = [*filter(None, (*context.args, context.string_flag("from")))]
+    locations = [*filter(None, context.args)]
     if len(locations) != 1:
         raise CommandError("kvd: expected exactly one SOURCE (see kvd restore --help)")
     target, bump = _recovery_target(context), _bump_revision(context)

@@ -534,3 +534,10 @@ def test_exported_database_omits_tombstones_older_than_the_compacted_revision(
         for name, record in BoltReader(data).items(b"key")
     ] == [(5, b"", b"d"), (7, b"t", b"b"), (7, b"t", b"c")]
     assert all_keys(restore_store(data)) == all_keys(subject)
+
+
+def test_help_names_the_value_of_each_recovery_target():
+    streams = Streams(io.BytesIO(), io.StringIO(), io.StringIO())
+    assert restore.main(["--help"], streams) == 0
+    for usage in ("--to-time TIME", "--to-revision NUMBER", "--timeline NAME"):
+        assert usage in streams.out.getvalue()
