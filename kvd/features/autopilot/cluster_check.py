@@ -18,6 +18,10 @@ readiness changes, because only the operator knows which data to keep.
   peer has responded as a member of this cluster, so the check can still fail later.
 * In its first survey, a member also yields to a leader that has not decided yet. Two
   clusters that start at the same moment can therefore both stay unready.
+* A peer that this cluster has removed may only have been suspended, and still believe
+  in its leader. It counts as a rival only once it has been in service for longer than
+  that belief can last. Meanwhile, a member that is ready stays so, and one that is
+  starting waits.
 * A peer that has already failed the check makes nobody yield. The members of the
   cluster that is serving can therefore restart beside it.
 * The check passes again only when the rival has joined this cluster. Neither its
@@ -44,6 +48,10 @@ from kvd.features.autopilot.survey import PeerSurveyor, Standing, StatusReport
 
 RECHECK_SECONDS: Final = 2.0
 """The pause between two surveys of the peers that are not known to be members."""
+
+# A leader without a quorum steps down within two election timeouts, and a follower
+# forgets it within two more.
+_STALE_ELECTIONS: Final = 5
 
 NOT_CHECKED: Final = "this member has not checked yet that its peers are in its cluster"
 
@@ -83,11 +91,14 @@ class SingleClusterCheck:
     _confirmed: set[str] = attrs.field(factory=set, init=False)
     # The names of the peers that were in service for another cluster, by peer URL.
     _rivals: dict[str, str] = attrs.field(factory=dict, init=False)
+    # The removed members that are not rivals yet, by peer URL, with the time since
+    # which each has been in service in every survey.
+    _suspects: dict[str, float] = attrs.field(factory=dict, init=False)
 
     @property
     def standing(self) -> Standing:
         """The result of the check, as this member reports it to its peers."""
-        if self._rivals:
+        if self._rivals or (self._suspects and not self._has_surveyed):
             return Standing.HELD_BACK
         if self._has_surveyed and self._member.node.leader_id:
             return Standing.IN_SERVICE
@@ -114,7 +125,8 @@ class SingleClusterCheck:
         while True:
             before = dict(self._rivals)
             is_complete = await self._survey()
-            self._has_surveyed = True
+            if not self._suspects:
+                self._has_surveyed = True
             if self._rivals != before:
                 self._log_result()
                 await self._save_rivals()
@@ -124,17 +136,27 @@ class SingleClusterCheck:
 
     async def _survey(self) -> bool:
         """Survey the unconfirmed peers once, and return whether none is left."""
+        started = self._member.clock.seconds()
         try:
             responses = await self._surveyor.query_configured_peers(self._confirmed)
         except PeerError:
+            self._suspects = {}
             return False
+        earlier, self._suspects = self._suspects, {}
+        stale_seconds = (
+            _STALE_ELECTIONS * self._member.settings.election_timeout_seconds
+        )
         for url, report in responses.items():
             if isinstance(report, str):
                 continue
             if self._is_in_this_cluster(report):
                 self._confirm(url, report.record.name)
             elif self._takes_precedence(report):
-                self._rivals[url] = report.record.name
+                since = earlier.get(url, self._member.clock.seconds())
+                if self._was_removed(report) and started - since < stale_seconds:
+                    self._suspects[url] = since
+                else:
+                    self._rivals[url] = report.record.name
         return responses.keys() <= self._confirmed and not self._rivals
 
     def _confirm(self, url: str, name: str) -> None:
@@ -151,7 +173,13 @@ class SingleClusterCheck:
         return (
             peer.cluster_id == self._member.identity.cluster_id
             and not peer.has_removed_caller
-            and peer.record.member_id not in self._member.cluster.removed
+            and not self._was_removed(peer)
+        )
+
+    def _was_removed(self, peer: StatusReport) -> bool:
+        return (
+            peer.cluster_id == self._member.identity.cluster_id
+            and peer.record.member_id in self._member.cluster.removed
         )
 
     def _takes_precedence(self, peer: StatusReport) -> bool:

@@ -11,6 +11,7 @@ from kvd.errors import PeerError
 from kvd.features.autopilot import autopilot, cluster_check, survey
 from kvd.features.autopilot.cluster_check import RECHECK_SECONDS
 from kvd.frontend.admin.status import readiness_problems
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from tests.simulator.autopilot.cluster import AutopilotCluster
 
 STEP_SECONDS = 0.05
@@ -275,7 +276,7 @@ def test_forced_member_stays_unready_while_the_rest_of_its_cluster_serves():
     switch_off(forced)
     forced.options = {"force_new_cluster": True}
     forced.start()
-    assert ever_ready(cluster, 8) == set(rest)
+    assert ever_ready(cluster, 12) == set(rest)
     assert "another cluster" in problem_of(forced)
 
 
@@ -314,6 +315,43 @@ def test_restarted_member_becomes_ready_whatever_became_of_a_third(fault, uses_d
     elif fault == "partition":
         cluster.partition(cluster.machines[2:3])
     assert_becomes_ready_after_a_restart(cluster, cluster.machines[0])
+
+
+@pytest.mark.parametrize("is_restarting", [False, True])
+def test_removed_leader_that_wakes_up_holds_nobody_back(is_restarting, monkeypatch):
+    cluster = running_cluster()
+    *rest, old = sorted(cluster.machines[:3], key=lambda it: it.parts.node.is_leader)
+    # This is what it reports after a suspension, until it steps down.
+    surveyor = old.service._autopilot._surveyor
+    stale = surveyor.report(0)
+    assert stale.standing is survey.Standing.IN_SERVICE
+    cluster.partition([old])
+    cluster.run(5)
+    leader = next(machine for machine in rest if machine.parts.node.is_leader)
+    removal = ConfigChange(ConfigChangeKind.REMOVE, stale.record.member_id)
+    leader.parts.node.config_changes.propose(removal)
+    cluster.run(1)
+    switch_off(old)
+    for machine in rest:
+        assert_becomes_ready_after_a_restart(cluster, machine)
+    query_url, stale_responses = survey.PeerSurveyor._query_url, {}
+
+    async def query_woken_leader(self, url):
+        if url == old.peer_url and self.report(0).cluster_id:
+            stale_responses[self] = count = stale_responses.get(self, 0) + 1
+            return stale if count <= 2 else "it has exited"
+        return await query_url(self, url)
+
+    if is_restarting:
+        rest[0].kill()
+        rest[0].start()
+        assert cluster.run_while(lambda: rest[0].parts is None, 5)
+    monkeypatch.setattr(survey.PeerSurveyor, "_query_url", query_woken_leader)
+    for _ in range(100):
+        cluster.run(0.2)
+        assert is_restarting or not any(map(problem_of, rest))
+    assert ready(cluster) == sorted(rest, key=cluster.hosts.index)
+    assert not any(machine.disk.exists(RIVALS) for machine in rest)
 
 
 def test_forced_member_is_not_held_back_by_survivors_without_a_quorum():
