@@ -16,7 +16,7 @@ import pytest
 
 from kvd.cli.tap import Options
 from kvd.config.options import BY_NAME
-from kvd.server.options.load import current_option_name
+from kvd.server.options.names import current_option_name
 from kvd.server.options.unsupported_options import UNSUPPORTED_BY_NAME
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 

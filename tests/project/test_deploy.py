@@ -18,6 +18,7 @@ from kvd import __version__
 from kvd.config import Config
 from kvd.server.options.load import load
 from tests.integration.conftest import require
+from tests.support.fake_machine import FakeMachine
 from tests.support.servers import missing_tools
 
 ROOT = Path(__file__).parents[2]
@@ -29,12 +30,8 @@ IMAGE_ENVIRONMENT = dict(re.findall(r"(KVD_\w+)=(\S+)", DOCKERFILE))
 def load_config(environ, path="") -> Config:
     """Load a configuration as a member does, and assert that it has no warnings."""
     flags = [("config-file", str(path))] if path else []
-    found = load(
-        flags=flags,
-        environ=environ,
-        read_file=lambda name: Path(name).read_bytes(),
-        is_new=lambda _: True,
-    )
+    files = {name: Path(name).read_bytes() for _, name in flags}
+    found = load(flags=flags, environ=environ, machine=FakeMachine(files=files))
     assert found.warnings == ()
     return found.config
 

@@ -83,7 +83,7 @@ WORST = {
     "kvd.features.backup.archive.timelines._OLD_TIMELINE": [
         fill("a", begin="20260101T000000Z-")
     ],
-    "kvd.server.options.load._SERVICE_LINK": [option("A_SERVICE_PORT_")],
+    "kvd.server.options.sources._SERVICE_LINK": [option("A_SERVICE_PORT_")],
     "kvd.features.backup.directory.rotation._TIMESTAMP_NAME": [fill("0")],
     "kvd.net.client_core._LOOPBACK_HOST": [option("127.", "!"), option("0.", "!")],
     "kvd.net.client_core._URL_PATTERN": [option("a", "#"), option("/a", "#")],

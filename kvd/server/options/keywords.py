@@ -14,8 +14,12 @@ from kvd.config import TokenSigning
 from kvd.config.options import BY_NAME
 from kvd.config.values import Boolean, InitialCluster, Text, ValueType
 from kvd.errors import ConfigError
-from kvd.server.options.load import FILE_FLAGS, closest_option_name, current_option_name
-from kvd.server.options.machine import load_on_this_machine
+from kvd.server.options.load import load
+from kvd.server.options.names import (
+    FILE_FLAGS,
+    closest_option_name,
+    current_option_name,
+)
 from kvd.server.options.unsupported_options import UNSUPPORTED_BY_NAME
 
 _log: Final = Logger(__name__)
@@ -54,7 +58,7 @@ class Config(PlainConfig):
                 problems.append(f"{name}: {error}")
         if problems:
             raise ConfigError(problems)
-        loaded = load_on_this_machine(flags=flags, environ={}, is_embedded=True)
+        loaded = load(flags=flags, environ={}, is_embedded=True)
         for line in loaded.warnings:
             _log.warn("{line}", line=line)
         super().__init__(**attrs.asdict(loaded.config, recurse=False))

@@ -390,7 +390,7 @@ def test_initial_cluster_options_are_not_checked_for_existing_proxy(tmp_path, ca
 def test_member_listening_on_all_interfaces_advertises_its_default_route_address(
     monkeypatch,
 ):
-    monkeypatch.setattr(machine, "_default_route_address", lambda: "192.0.2.7")
+    monkeypatch.setattr(machine.Machine, "default_host", lambda _: "192.0.2.7")
     loaded = parse_options("--listen-peer-urls", "http://0.0.0.0:3380")
     assert loaded.config.initial_cluster == (("default", ("http://192.0.2.7:3380",)),)
 
@@ -398,9 +398,9 @@ def test_member_listening_on_all_interfaces_advertises_its_default_route_address
 def test_default_route_address_is_an_ip_address_or_empty_if_there_is_no_route(
     monkeypatch,
 ):
-    assert normalize_ip(machine._default_route_address() or "127.0.0.1")
+    assert normalize_ip(machine.Machine().default_host() or "127.0.0.1")
     monkeypatch.setattr(machine, "_ROUTE_PROBE_ADDRESS", ("256.0.0.1", 9))
-    assert machine._default_route_address() == ""
+    assert machine.Machine().default_host() == ""
 
 
 def test_creating_the_twisted_service_has_no_side_effects(tmp_path):

@@ -11,6 +11,7 @@ from kvd.replica.apply.request import RequestId, add_request_id_to_change
 from kvd.server.options.load import load
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
+from tests.support.fake_machine import FakeMachine
 from tests.unit.server.cluster_helpers import Cluster
 
 OTHER_URL = "http://10.9.9.9:2380"
@@ -144,9 +145,7 @@ def test_member_warns_only_of_a_peer_url_that_was_given(
     loaded = load(
         flags=flags,
         environ={},
-        read_file=lambda _: b"",
-        is_new=lambda _: False,
-        default_host=lambda: "10.9.9.9",
+        machine=FakeMachine(members=["default.kvd"], host="10.9.9.9"),
     )
     urls = loaded.config.initial_advertise_peer_urls
     cluster.reconfigure(cluster.follower(), initial_advertise_peer_urls=urls)

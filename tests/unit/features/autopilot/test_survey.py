@@ -15,6 +15,7 @@ from kvd.features.autopilot.survey import PeerSurveyor, StatusReport, derive_sha
 from kvd.server.options.load import load
 from kvd.store.membership.members import MemberRecord
 from kvd.testing.disk import SimulatedDisk
+from tests.support.fake_machine import FakeMachine
 from tests.unit.bootstrap.discovery.fake_dns import FakeDns
 
 MUTUAL_TLS = {
@@ -40,7 +41,7 @@ def key_of(secret=None, **options):
 
 def load_flags(**flags):
     pairs = [(name.replace("_", "-"), value) for name, value in flags.items()]
-    return load(flags=pairs, environ={}, read_file=bytes, is_new=lambda _: True).config
+    return load(flags=pairs, environ={}, machine=FakeMachine()).config
 
 
 @pytest.mark.parametrize(

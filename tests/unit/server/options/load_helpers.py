@@ -6,18 +6,20 @@ import pytest
 
 from kvd.errors import ConfigError
 from kvd.server.options.load import load
+from tests.support.fake_machine import FakeMachine
+
+
+class _EveryDirectory:
+    def __contains__(self, path):
+        return True
 
 
 def load_config(file="", *, flags=(), environ=None, new=True):
-    def read_file(path):
-        assert path == "kvd.yml"
-        return file.encode()
-
+    members = () if new else _EveryDirectory()
     return load(
         flags=[*([("config", "kvd.yml")] if file else []), *flags],
         environ=environ or {},
-        read_file=read_file,
-        is_new=lambda _: new,
+        machine=FakeMachine(files={"kvd.yml": file.encode()}, members=members),
     )
 
 

@@ -8,6 +8,7 @@ import pytest
 from kvd.config import Config
 from kvd.server.options.advertised_urls import replace_localhost_defaults
 from kvd.server.options.load import load
+from tests.support.fake_machine import FakeMachine
 
 EVERYWHERE = ("http://0.0.0.0:3380",)
 
@@ -71,9 +72,7 @@ def test_loading_the_config_warns_when_a_default_advertised_url_is_replaced():
     loaded = load(
         flags=[("listen-peer-urls", EVERYWHERE[0])],
         environ={},
-        read_file=lambda _: pytest.fail("no file"),
-        is_new=lambda _: True,
-        default_host=lambda: "192.0.2.7",
+        machine=FakeMachine(host="192.0.2.7"),
     )
     assert loaded.config.initial_cluster == (("default", ("http://192.0.2.7:3380",)),)
     assert "default route" in loaded.warnings[0]

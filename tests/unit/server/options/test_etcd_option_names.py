@@ -14,7 +14,7 @@ import pytest
 
 from kvd.cli.tap import split_flags
 from kvd.config import Config
-from kvd.server.options.load import current_option_name
+from kvd.server.options.names import current_option_name
 from tests.unit.server.options.load_helpers import (
     OPTION_PAIRS,
     REQUIRED_SETTINGS,

@@ -6,7 +6,7 @@ import pytest
 
 from kvd.errors import ConfigError
 from kvd.server.options import machine
-from kvd.server.options.machine import directories_on_this_machine, load_on_this_machine
+from kvd.server.options.load import load, load_directories
 
 ETCD, KVD = "member/snap/db", "member/identity"
 DEBIAN = {"ETCD_NAME": "host", "ETCD_DATA_DIR": "debian"}
@@ -41,13 +41,13 @@ def test_hidden_data_prevents_a_first_start_without_the_data_dir_flag(
 ):
     create("kvd.yml", file)
     flags = [("config", "kvd.yml")] if file else []
-    data_dir = load_on_this_machine(flags=flags, environ=environ).config.data_dir
+    data_dir = load(flags=flags, environ=environ).config.data_dir
     create(f"{hidden}/{content}")
     with pytest.raises(ConfigError, match=f"{hidden} may hold.*--data-dir {data_dir}"):
-        load_on_this_machine(flags=flags, environ=environ)
-    load_on_this_machine(flags=[*flags, ("data-dir", data_dir)], environ=environ)
+        load(flags=flags, environ=environ)
+    load(flags=[*flags, ("data-dir", data_dir)], environ=environ)
     create(f"{data_dir}/{KVD}")
-    load_on_this_machine(flags=flags, environ=environ)
+    load(flags=flags, environ=environ)
 
 
 def test_etcd_directory_of_another_user_prevents_a_first_start(create, monkeypatch):
@@ -57,7 +57,7 @@ def test_etcd_directory_of_another_user_prevents_a_first_start(create, monkeypat
     create("default.etcd/unknown")
     monkeypatch.setattr(machine, "reject_etcd_files", deny)
     with pytest.raises(ConfigError, match=r"default\.etcd may hold"):
-        load_on_this_machine(flags=[], environ={})
+        load(flags=[], environ={})
 
 
 @pytest.mark.parametrize("content", [ETCD, KVD])
@@ -65,8 +65,8 @@ def test_etcd_directory_affects_no_embedded_member_or_configured_one(create, con
     create(f"default.etcd/{content}")
     create("kvd.yml", "data-dir: default.kvd")
     for loaded in (
-        load_on_this_machine(flags=[], environ={}, is_embedded=True),
-        load_on_this_machine(flags=[("config", "kvd.yml")], environ={}),
+        load(flags=[], environ={}, is_embedded=True),
+        load(flags=[("config", "kvd.yml")], environ={}),
     ):
         assert loaded.config.data_dir == "default.kvd"
 
@@ -75,9 +75,9 @@ def test_member_and_its_backup_job_choose_the_same_default_directory(create):
     create("kvd.yml", "name: one")
     for directory in ("one.etcd", "one.kvd"):
         create(f"{directory}/{KVD}")
-        loaded = load_on_this_machine(flags=[("config", "kvd.yml")], environ={})
+        loaded = load(flags=[("config", "kvd.yml")], environ={})
         assert loaded.config.data_dir == directory
-        found = directories_on_this_machine("kvd.yml", flags=[], environ={})
+        found = load_directories("kvd.yml", flags=[], environ={})
         assert found == (directory, "")
     assert "ignoring the restored data in one.etcd" in loaded.warnings[0]
     assert "stop this member and move one.kvd aside" in loaded.warnings[0]
@@ -86,5 +86,5 @@ def test_member_and_its_backup_job_choose_the_same_default_directory(create):
 @pytest.mark.parametrize("content", [ETCD, KVD])
 def test_data_of_the_member_named_default_affects_no_other_member(create, content):
     create(f"default.etcd/{content}")
-    loaded = load_on_this_machine(flags=[("name", "one")], environ={})
+    loaded = load(flags=[("name", "one")], environ={})
     assert loaded.config.data_dir == "one.kvd"

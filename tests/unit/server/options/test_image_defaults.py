@@ -8,6 +8,7 @@ import pytest
 from kvd.bootstrap.sole_member import listening_seconds
 from kvd.errors import ConfigError
 from kvd.server.options.load import load
+from tests.support.fake_machine import FakeMachine
 
 DOCKERFILE = Path(__file__).parents[4] / "deploy/Dockerfile"
 IMAGE = dict(re.findall(r"(KVD_\w+)=(\S+)", DOCKERFILE.read_text(encoding="utf-8")))
@@ -24,9 +25,9 @@ def load_in_image(file="{}", flags=(), used=(), **environ):
     return load(
         flags=[("config", "kvd.yml"), *flags],
         environ=IMAGE | environ,
-        read_file=lambda _: file.encode(),
-        is_new=lambda path: path not in used,
-        default_host=lambda: "10.0.0.1",
+        machine=FakeMachine(
+            files={"kvd.yml": file.encode()}, members=used, host="10.0.0.1"
+        ),
     )
 
 

@@ -4,6 +4,7 @@ import pytest
 
 from kvd.config import Config
 from kvd.server.options.load import load
+from tests.support.fake_machine import FakeMachine
 
 MIB = 1 << 20
 
@@ -12,9 +13,7 @@ def load_within(limit_mib, *flags):
     return load(
         flags=flags,
         environ={},
-        read_file=bytes,
-        is_new=lambda _: True,
-        memory_limit_bytes=limit_mib * MIB,
+        machine=FakeMachine(memory_limit_bytes=limit_mib * MIB),
     )
 
 

@@ -9,10 +9,11 @@ from kvd.errors import ConfigError
 from kvd.net.tls.settings import tls_settings
 from kvd.server.options.load import load
 from kvd.server.options.schemes import unauthenticated_peer_urls
+from tests.support.fake_machine import FakeMachine
 
 
 def load_flags(*flags):
-    return load(flags=flags, environ={}, read_file=lambda _: b"", is_new=lambda _: True)
+    return load(flags=flags, environ={}, machine=FakeMachine())
 
 
 def config_errors(*flags):
@@ -97,8 +98,7 @@ peer-transport-security:
     config = load(
         flags=[("config", "kvd.yml")],
         environ={},
-        read_file=lambda _: file,
-        is_new=lambda _: True,
+        machine=FakeMachine(files={"kvd.yml": file}),
     ).config
     assert (config.cert_file, config.key_file) == ("c.pem", "k.pem")
     assert config.client_cert_auth

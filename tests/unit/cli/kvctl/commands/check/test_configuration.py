@@ -3,42 +3,41 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 
 from kvd.cli.kvctl.commands.check.configuration import check_configuration
 from kvd.health.findings import Level
 
-PATH = "/etc/kvd.yml"
+PATH = "kvd.yml"
 
 
-def findings_for(text, *, exists=lambda _: False):
-    return list(start_check(text, exists))
+@pytest.fixture(autouse=True)
+def in_empty_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
 
 
-def start_check(text, exists):
-    def read_file(path):
-        assert path == PATH
-        if text is None:
-            raise FileNotFoundError(2, "No such file or directory")
-        return text if isinstance(text, bytes) else json.dumps(text).encode()
-
-    return check_configuration(PATH, read_file=read_file, exists=exists)
+def findings_for(text):
+    return list(start_check(text))
 
 
-def messages(text, level, **more):
-    return [
-        finding.message
-        for finding in findings_for(text, **more)
-        if finding.level is level
-    ]
+def start_check(text):
+    if text is not None:
+        data = text if isinstance(text, bytes) else json.dumps(text).encode()
+        Path(PATH).write_bytes(data)
+    return check_configuration(PATH)
+
+
+def messages(text, level):
+    return [finding.message for finding in findings_for(text) if finding.level is level]
 
 
 def cluster_config(*hosts, name="m1", **more):
     members = {f"m{n}": f"http://{host}:2380" for n, host in enumerate(hosts, start=1)}
     return {
         "name": name,
-        "data-dir": "/srv/kvd",
+        "data-dir": "data",
         "initial-advertise-peer-urls": members[name],
         "listen-peer-urls": members[name],
         "initial-cluster": ",".join(f"{n}={url}" for n, url in members.items()),
@@ -53,7 +52,7 @@ def test_default_configuration_is_valid():
 
 
 def test_check_returns_the_loaded_config():
-    findings = start_check({"data-dir": "/srv/kvd"}, lambda _: False)
+    findings = start_check({"data-dir": "/srv/kvd"})
     with pytest.raises(StopIteration) as end:
         while True:
             next(findings)
@@ -136,5 +135,6 @@ def test_initial_cluster_is_not_validated_for_existing_data_dir():
     # An existing member does not have to appear in initial-cluster.
     text = cluster_config("10.0.0.1", "10.0.0.2", "10.0.0.3") | {"name": "other"}
     assert messages(text, Level.PROBLEM)
-    old = "/srv/kvd/member/identity"
-    assert messages(text, Level.PROBLEM, exists=lambda path: path == old) == []
+    Path("data/member").mkdir(parents=True)
+    Path("data/member/identity").touch()
+    assert messages(text, Level.PROBLEM) == []

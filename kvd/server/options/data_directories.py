@@ -1,0 +1,99 @@
+"""
+Finds the other directories that may hold a member's data.
+
+The same settings can mean another directory to etcd than to kvd. A member that
+overlooked the data there would serve an empty store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import attrs
+
+from kvd.config import Config
+from kvd.config.setting import Setting
+from kvd.server.options.machine import Machine
+from kvd.server.options.sources import DEFAULT_PREFIX, VARIABLE, SettingsCollector
+
+_DEFAULTS: Final = Config()
+
+
+def choose_default_directory(
+    config: Config, settings: SettingsCollector, machine: Machine
+) -> Config:
+    """Use etcd's default directory if only that has data, as after its restore."""
+    etcd_default = f"{config.name}.etcd"
+    if not _has_default_data_dir(settings.given):
+        return config
+    if not machine.is_usable(etcd_default, config.wal_dir):
+        return config
+    if machine.is_new(config.data_dir):
+        return attrs.evolve(config, data_dir=etcd_default)
+    settings.warnings.append(
+        f"data-dir: using {config.data_dir}, and ignoring the restored data in "
+        f"{etcd_default}. To use the restored data, stop this member and move "
+        f"{config.data_dir} aside. Otherwise, move {etcd_default} aside"
+    )
+    return config
+
+
+def hidden_data_problems(
+    config: Config,
+    settings: SettingsCollector,
+    environ: Mapping[str, str],
+    machine: Machine,
+    *,
+    is_embedded: bool,
+) -> Iterator[str]:
+    """For an empty data directory, yield an error if another may hold the data."""
+    others = [_former_data_dir(settings.given, environ, is_embedded=is_embedded)]
+    if not is_embedded:
+        others += map(machine.expand_path, _etcd_directories(config, settings, machine))
+    used = next((other for other in others if other and not machine.is_new(other)), "")
+    if used:
+        yield (
+            f"data-dir: {config.data_dir} is empty, but {used} may hold this "
+            f"member's data; set data-dir to {used}, or move that directory. "
+            "If it is etcd's, kvd leaves it unchanged and says how to migrate it. "
+            f"To start without that data, pass --data-dir {config.data_dir}"
+        )
+
+
+def _has_default_data_dir(given: Mapping[str, Setting]) -> bool:
+    return "data-dir" not in given or given["data-dir"].is_default
+
+
+def _former_data_dir(
+    given: Mapping[str, Setting], environ: Mapping[str, str], *, is_embedded: bool
+) -> str:
+    """Return the directory that kvd 2.0 used instead of the configured one, if any."""
+    if "data-dir" not in given:
+        # An embedded member's default did not depend on its name.
+        return _DEFAULTS.data_dir if is_embedded else ""
+    if given["data-dir"].flag or environ.get("KVD_DATA_DIR"):
+        return ""
+    # The image's default overrode the configuration file and ETCD_DATA_DIR.
+    return environ.get(f"{DEFAULT_PREFIX}DATA_DIR", "")
+
+
+def _etcd_directories(
+    config: Config, settings: SettingsCollector, machine: Machine
+) -> Iterator[str]:
+    """Yield the data directories that the same settings can mean to etcd's user."""
+    given = settings.given
+    if _has_default_data_dir(given):
+        yield f"{config.name}.etcd"
+        # A restore without --name writes here. Used data is another member's.
+        unnamed = f"{_DEFAULTS.name}.etcd"
+        if machine.is_unused_restore(unnamed, config.wal_dir):
+            yield unnamed
+    elif given["data-dir"].where != f"{VARIABLE} ETCD_DATA_DIR":
+        return
+    # Beside a file, etcd ignores variables, such as those of Debian's unit.
+    if (values := settings.file_values) is not None:
+        name = values.get("name", _DEFAULTS.name)
+        yield values.get("data-dir", f"{name}.etcd")
+        if "name" not in given or not given["name"].flag:
+            yield values.get("data-dir", f"{name}.kvd")
