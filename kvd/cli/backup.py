@@ -29,7 +29,7 @@ from kvd.features.backup.directory.data_dir_copy import (
 from kvd.features.backup.directory.rotation import NAME_FORMAT, rotate_backups
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.salvage import read_intact_data
-from kvd.server.options.machine import directories_on_this_machine
+from kvd.server.options.load import load_directories
 
 _OPTIONS: Final = (
     option("--config", "The member's configuration file, for its directories.", PATH),
@@ -134,7 +134,7 @@ def parse_directory_flags(context: Context, *, keep: int = 0) -> dict[str, str]:
     if file := context.string_flag("config"):
         flags = [(name, given[name]) for name in ("data-dir", "wal-dir") if given[name]]
         try:
-            given["data-dir"], given["wal-dir"] = directories_on_this_machine(
+            given["data-dir"], given["wal-dir"] = load_directories(
                 file, flags=flags, environ=os.environ
             )
         except ConfigError as error:

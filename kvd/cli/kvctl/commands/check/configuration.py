@@ -7,8 +7,7 @@ This is the only place where kvctl imports server code. Options are defined only
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvd.errors import ConfigError
@@ -21,13 +20,10 @@ if TYPE_CHECKING:
     from kvd.config import Config
 
 ok, warning, problem = finding_factories_for_topic("config")
-FILE_BYTES_MAX: Final = 1 << 20
 _WARNING: Final = "warning: "
 
 
-def check_configuration(
-    path: str, *, read_file: Callable[[str], bytes], exists: Callable[[str], bool]
-) -> Generator[Finding, None, Config | None]:
+def check_configuration(path: str) -> Generator[Finding, None, Config | None]:
     """
     Yield findings for a configuration file, and return the ``Config`` (None if
     invalid).
@@ -36,17 +32,12 @@ def check_configuration(
     mistakes that it would accept.
     """
     from kvd.server.options.load import load  # noqa: PLC0415 -- lazy import
+    from kvd.server.options.machine import Machine  # noqa: PLC0415 -- lazy import
 
+    # The member does not run under kvctl's memory limit.
+    machine = Machine(memory_limit_bytes=0)
     try:
-        loaded = load(
-            flags=[("config-file", path)],
-            environ={},
-            read_file=read_file,
-            is_new=lambda data_dir: (
-                not exists(os.path.join(data_dir, "member/identity"))
-            ),
-            is_proxy=lambda data_dir: exists(os.path.join(data_dir, "proxy")),
-        )
+        loaded = load(flags=[("config-file", path)], environ={}, machine=machine)
     except ConfigError as error:
         for line in error.problems:
             if line.startswith(_WARNING):
