@@ -14,10 +14,10 @@ from zlib import crc32
 
 from kvd.base.value_class import ValueClass
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.intervals import FROM_KEY, interval
+from kvd.store.mvcc.intervals import FROM_KEY
 from kvd.store.mvcc.leases import Lease, LeaseOwner
+from kvd.store.mvcc.permission_cache import PermissionCache
 from kvd.store.mvcc.permissions import (
-    KeyRanges,
     LeaseAccessChecker,
     UserPermissions,
     is_request_allowed,
@@ -37,8 +37,6 @@ All members must enforce the same limit, so changing it needs a new feature leve
 # The fixed overhead in bytes that is added to the encoded length of each user, role and
 # permission when their total size is checked against BYTES_MAX.
 _ITEM_BYTES: Final = 64
-# The maximum number of users whose permissions are cached.
-_CACHED_PERMISSIONS_MAX: Final = 1000
 _STEP_ITEMS: Final = 256
 # How many changes to users and roles a restore is assumed to lose at most.
 _LOST_CHANGES_MAX: Final = 1_000_000
@@ -50,6 +48,9 @@ A role's permissions: maps (key, range end) to read, write or read-write.
 
 The dict is copied before each change, so readers can keep a reference.
 """
+
+NEVER_STALE_REVISION: Final = (1 << 63) - 1
+"""The auth revision of a login by certificate, which no password change outdates."""
 
 
 class V3Identity(ValueClass):
@@ -151,6 +152,7 @@ class Accounts:
     :ivar roles: the permissions of each role, by role name.
     :ivar size: the total size of users and roles, limited by :data:`BYTES_MAX`.
     :ivar checksum: the sum of the checksums of all users, roles and permissions.
+    :ivar permissions: combines the permissions of roles.
     :ivar stamp: a token that is replaced on every change, for invalidating caches.
     """
 
@@ -159,11 +161,11 @@ class Accounts:
         self.revision = 1
         self.since = 1
         self.users: dict[str, User] = {}
-        self.roles: dict[str, Grants] = {}
+        self.roles: Final[dict[str, Grants]] = {}
         self.size = 0
         self.checksum = 0
         self.stamp = object()
-        self._permission_cache: dict[str, UserPermissions] = {}
+        self.permissions: Final = PermissionCache(self.roles, ROOT)
         self._changes: Final[dict[str, Callable[[Any], Rejection | None]]] = {
             "auth_enable": self._enable_auth,
             "auth_disable": self._disable_auth,
@@ -201,16 +203,14 @@ class Accounts:
         permissions = self.effective_permissions(user)
         if is_request_allowed(permissions, request, lease_keys) and (
             not isinstance(request, pb.LeaseRevokeRequest)
-            or self._may_revoke_lease(permissions, leases.get(request.ID))
+            or self._may_revoke_lease(user, leases.get(request.ID))
         ):
             return None
         if lease_keys.is_over_limit:
             return rpc_errors.TOO_MANY_OPS
         return rpc_errors.PERMISSION_DENIED
 
-    def _may_revoke_lease(
-        self, permissions: UserPermissions, lease: Lease | None
-    ) -> bool:
+    def _may_revoke_lease(self, caller: User, lease: Lease | None) -> bool:
         """
         True if a user may revoke a lease, considering who owns the lease.
 
@@ -220,12 +220,13 @@ class Accounts:
         they may be granted on behalf of others.
         """
         owner = None if lease is None else lease.owner
+        permissions = self.effective_permissions(caller)
         if owner is None or permissions.is_root:
             return True
         user = self.users.get(owner.user)
         if user is None or user.created != owner.created or ROOT in user.roles:
             return True
-        return user.name == permissions.user or permissions.write.contains_all_ranges(
+        return user.name == caller.name or permissions.write.contains_all_ranges(
             self.effective_permissions(user).write
         )
 
@@ -242,8 +243,14 @@ class Accounts:
 
         Changing the password or disabling authentication invalidates older credentials.
         """
-        user = self.users.get(principal.user)
-        return user is not None and principal.revision >= max(user.since, self.since)
+        return self.user_of_credential(principal.user, principal.revision) is not None
+
+    def user_of_credential(self, name: str, revision: int) -> User | None:
+        """Return the user of a credential from an auth revision, if it is valid."""
+        user = self.users.get(name)
+        if user is None or revision < user.since or revision < self.since:
+            return None
+        return user
 
     def is_user_recreated(self, principal: V3Identity) -> bool:
         """
@@ -254,27 +261,7 @@ class Accounts:
 
     def effective_permissions(self, user: User) -> UserPermissions:
         """Return the combined permissions of all of a user's roles, using a cache."""
-        permissions = self._permission_cache.get(user.name)
-        if permissions is None:
-            if len(self._permission_cache) >= _CACHED_PERMISSIONS_MAX:
-                self._permission_cache = {}
-            permissions = self._compute_permissions(user)
-            self._permission_cache[user.name] = permissions
-        return permissions
-
-    def _compute_permissions(self, user: User) -> UserPermissions:
-        granted = [
-            (interval(key, range_end), kind)
-            for role in user.roles
-            for (key, range_end), kind in self.roles.get(role, {}).items()
-        ]
-        return UserPermissions(
-            user.name,
-            user.roles,
-            is_root=ROOT in user.roles,
-            read=KeyRanges([keys for keys, kind in granted if kind != _WRITE]),
-            write=KeyRanges([keys for keys, kind in granted if kind != _READ]),
-        )
+        return self.permissions.permissions_of(user.roles)
 
     # -- Changes to users and roles ----------------------------------------------------
 
@@ -303,7 +290,7 @@ class Accounts:
     def _advance_auth_revision(self) -> None:
         self.revision += 1
         self.stamp = object()
-        self._permission_cache = {}
+        self.permissions.clear()
 
     def _enable_auth(self, _request: pb.AuthEnableRequest) -> Rejection | None:
         root = self.users.get(ROOT)

@@ -87,25 +87,23 @@ def _interval_start(key_range: Interval) -> bytes:
 
 class UserPermissions:
     """
-    The combined permissions of all of a user's roles.
+    The combined permissions of all of a user's roles, shared by users who have them.
 
     :ivar is_root: True if the user may do everything.
     :ivar read: the keys that the user may read.
     :ivar write: the keys that the user may write.
     """
 
-    __slots__ = ("is_root", "read", "roles", "user", "write")
+    __slots__ = ("is_root", "read", "roles", "write")
 
     def __init__(
         self,
-        user: str,
         roles: tuple[str, ...],
         *,
         is_root: bool,
         read: KeyRanges,
         write: KeyRanges,
     ) -> None:
-        self.user: Final = user
         self.roles: Final = roles
         self.is_root: Final = is_root
         self.read: Final = read
@@ -126,14 +124,14 @@ class LeaseAccessChecker:
     """
     Checks a user's access to the keys of leases, caching results for one request.
 
-    :param user: the name of the requesting user.
-    :param created: the auth revision at which that user was added.
+    :param created: the auth revision at which the user was added.
+    :ivar user: the name of the requesting user.
     :ivar is_over_limit: True if the checks exceeded :data:`RANGE_LOOKUPS_MAX`.
     """
 
     def __init__(self, leases: Mapping[int, Lease], user: str, created: int) -> None:
         self._leases: Final = leases
-        self._user: Final = user
+        self.user: Final = user
         self._created: Final = created
         self._cached_results: dict[int, bool] = {}
         self._lookups_left = RANGE_LOOKUPS_MAX
@@ -143,7 +141,7 @@ class LeaseAccessChecker:
         """True if the user owns a lease, or may write all of its keys."""
         lease = self._leases.get(lease_id)
         owner = None if lease is None else lease.owner
-        caller = self._user, self._created
+        caller = self.user, self._created
         if owner is not None and (owner.user, owner.created) == caller:
             return True
         return self.are_lease_keys_in_ranges(permissions.write, lease_id)
@@ -285,7 +283,7 @@ def _allows_lease_time_to_live(
 
 _ENTRY_RULES: Final[dict[str, _Rule]] = {
     "any_user": lambda _permissions, _request, _leases: True,
-    "same_user": lambda caller, request, _: request.user == caller.user,
+    "same_user": lambda _, request, leases: request.user == leases.user,
     "write_range": _allows_delete_range,
     "use_lease": _allows_lease_use,
     "put": _allows_put,
@@ -307,7 +305,7 @@ _RULES: Final[dict[type, _Rule]] = {
     # Listing leases needs read permission for the keys of all leases, which is too slow
     # to check here. The lease service checks it in batches instead.
     pb.LeaseLeasesRequest: lambda _permissions, _request, _leases: True,
-    pb.AuthUserGetRequest: lambda caller, request, _: request.name == caller.user,
+    pb.AuthUserGetRequest: lambda _, request, leases: request.name == leases.user,
     pb.AuthRoleGetRequest: lambda caller, request, _: request.role in caller.roles,
 }
 """The permission rule for each request type. Types without a rule require root."""

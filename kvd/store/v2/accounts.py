@@ -75,6 +75,9 @@ class Role:
 
 ROOT_ROLE = Role(ROOT, EVERYTHING)
 GUEST_ROLE = Role(GUEST, EVERYTHING)
+ROLE_NOT_UPDATED = AuthRejection(
+    400, "auth: Role not updated. Use grant/revoke to update the role."
+)
 
 
 @attrs.frozen
@@ -147,11 +150,7 @@ def apply_role_change(old: Role, change: PutRole) -> Role | AuthRejection:
     except DuplicatePermissionError as error:
         return _conflict_error(str(error))
     new = Role(old.name, revoke_permissions(permissions, change.revoke))
-    if new == old:
-        return AuthRejection(
-            400, "auth: Role not updated. Use grant/revoke to update the role."
-        )
-    return new
+    return ROLE_NOT_UPDATED if new == old else new
 
 
 def _conflict_error(text: str) -> AuthRejection:

@@ -29,7 +29,8 @@ class ServiceHarness:
 
     def __init__(self, cost_seconds=None, members=(OWN, PEER), **options):
         auth = AuthStore()
-        self.v2, self.v3 = V2(auth=auth), V3()
+        self.v3 = V3()
+        self.v2 = V2(auth=auth, accounts=lambda: self.v3.accounts)
         self.clock = Clock()
         after_reading = AfterReading(self.clock)
         config = Config(**{"quota_backend_bytes": -1, **options})
