@@ -193,7 +193,7 @@ def check_restart_after_kill(installation):
 
 
 def check_unsuitable_token_key_is_rejected(installation):
-    """PyJWT before 2.11 accepts this elliptic-curve key for an RSA signature."""
+    """PyJWT must reject this elliptic-curve key for an RSA signature."""
     option = f"--auth-token=jwt,sign-method=RS256,priv-key={KEY_FILE}"
     output = installation.run("kvd", "--config=conf.yml", option, status=1)
     assert "RS256" in output

@@ -5,7 +5,7 @@ Signed authentication tokens (JWT), which name their user and need no stored sta
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Final
 
 import jwt
 from cryptography import x509
@@ -48,11 +48,9 @@ class SignedTokens:
         self._settings: Final = settings
         self._wall_time_ns: Final = wall_time_ns
         self._jwt: Final = jwt.PyJWT()
-        self._private = _read_key(settings.method, settings.private_key)
+        self._private: Final = _read_key(settings.method, settings.private_key)
         public = _read_key(settings.method, settings.public_key) or self._private
-        # Derive the verification key from a private key. An HMAC secret is used as it
-        # is.
-        self._public = public.public_key() if hasattr(public, "public_key") else public
+        self._public: Final = public and _verification_key(public)
         if self._private is not None:
             self._check_signing_keys()
 
@@ -76,26 +74,27 @@ class SignedTokens:
 
     async def issue(self, principal: V3Identity) -> str:
         """Return a signed JWT for a user. This requires the private key."""
-        if self._private is None:
-            raise RequestRejected(_VERIFY_ONLY)
         return self._sign(principal)
 
     def _sign(self, principal: V3Identity) -> str:
+        if self._private is None:
+            raise RequestRejected(_VERIFY_ONLY)
         now = self._wall_time_ns() // 10**9
         claims = {
             "username": principal.user,
             "revision": principal.revision,
             "exp": now + round(self._settings.ttl_seconds),
         }
-        return self._jwt.encode(claims, self._private, self._settings.method)
+        return self._jwt.encode(claims, self._private)
 
     def verify(self, token: str) -> V3Identity | None:
         """Return the user of a JWT, or None if it is invalid or has expired."""
+        if self._public is None:
+            return None
         try:
             claims = self._jwt.decode(
                 token,
                 self._public,
-                algorithms=[self._settings.method],
                 options=_UNCHECKED,  # type: ignore[arg-type]  # valid option names
             )
         except jwt.PyJWTError:
@@ -115,18 +114,23 @@ class SignedTokens:
         return V3Identity(user, int(revision))
 
 
-# The key type depends on the algorithm.
-def _read_key(method: str, path: str) -> Any:  # noqa: ANN401
+def _verification_key(key: jwt.Key) -> jwt.Key:
+    """Return the public half of a private key. Any other key is used as it is."""
+    if not hasattr(key.prepared, "public_key"):
+        return key
+    return jwt.Key.load(key.prepared.public_key(), key.algorithm_name)
+
+
+def _read_key(method: str, path: str) -> jwt.Key | None:
     """Load a JWT signing key from a file. For a certificate, use its public key."""
     if not path:
         return None
-    algorithm = jwt.get_algorithm_by_name(method)
     try:
         data = read_key_file(path)
         if _CERTIFICATE in data and b"PRIVATE KEY" not in data and method[:2] != "HS":
             key = x509.load_pem_x509_certificate(data).public_key()
             data = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
-        return algorithm.prepare_key(data)
+        return jwt.Key.load(data, method)
     except OSError as error:
         # The secret itself is easily given in place of its file's name.
         may_be_secret = method[:2] == "HS" or "PRIVATE KEY" in path

@@ -123,7 +123,7 @@ def test_token_with_missing_or_invalid_claims_is_rejected(keys, claims):
     private = keys["ES256"][0]
     _, tokens = make_tokens("ES256", private)
     with open(private) as file:
-        key = file.read()
+        key = jwt.Key.load(file.read(), "ES256")
     complete = {
         "username": "ann",
         "revision": 7.0,
@@ -131,8 +131,8 @@ def test_token_with_missing_or_invalid_claims_is_rejected(keys, claims):
         "aud": "x",
         "sub": 5,
     }
-    assert tokens.verify(jwt.encode(complete, key, "ES256")) == ANN
-    assert tokens.verify(jwt.encode(claims, key, "ES256")) is None
+    assert tokens.verify(jwt.encode(complete, key)) == ANN
+    assert tokens.verify(jwt.encode(claims, key)) is None
 
 
 def test_token_signed_with_another_algorithm_is_rejected(keys):
