@@ -6,7 +6,7 @@ kind: ConfigMap
 data:
   replicaCount: {{ quote .Values.replicaCount }}
   persistence: {{ include "kvd.persistence" . | quote }}
-{{- if include "kvd.usesApi" . }}
+{{- if .Values.rbac.create }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -4,7 +4,7 @@
 {{- with $tlsSecret }}{{ $_ := set $secrets "tls" . }}{{ end }}
 {{- with .Values.auth.rootPasswordSecret }}{{ $_ := set $secrets "root" . }}{{ end }}
 {{- $requestSeconds := include "kvd.requestSeconds" . | int }}
-{{- $usesApi := include "kvd.usesApi" . }}
+{{- $usesApi := .Values.rbac.create }}
 {{- $script := .Files.Get "files/pod.py" | quote }}
 {{- $state := printf "/api/v1/namespaces/%s/configmaps/%s-state" .Release.Namespace $name }}
 {{- /* The voters and the read replicas share one pod template. */}}
@@ -36,7 +36,7 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       serviceAccountName: {{ $name }}
-      automountServiceAccountToken: {{ not (empty $usesApi) }}
+      automountServiceAccountToken: {{ $usesApi }}
       {{- include "kvd.podSettings" . | nindent 6 }}
       # A member may hand over its vote and its leadership, and then drains its clients.
       terminationGracePeriodSeconds: {{ add 15 (mul 3 $requestSeconds) }}
