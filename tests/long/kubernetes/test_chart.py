@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import subprocess
 
 import pytest
 import yaml
@@ -239,3 +240,19 @@ def test_chart_can_have_a_version_with_a_commit_as_in_flux(namespace, tmp_path):
     (package,) = tmp_path.iterdir()
     assert "STATUS: deployed" in deploy(namespace, BASE, package)
     assert "cannot change" in deploy(namespace, f"{BASE},fullnameOverride=a", package)
+
+
+def test_kubernetes_expands_only_the_pod_name_in_an_option():
+    objects = render("config.cors=a$$b$(HOME)$c,config.audit-log=/logs/$(POD_NAME)")
+    (member,) = objects["StatefulSet", "kvd"]["spec"]["template"]["spec"]["containers"]
+    values = {variable["name"]: variable.get("value") for variable in member["env"]}
+    assert values["KVD_CORS"] == "a$$$$b$$(HOME)$$c"
+    assert values["KVD_AUDIT_LOG"] == "/logs/$(POD_NAME)"
+    assert values["KVD_NAME"] == "$(POD_NAME)"
+
+
+def test_release_name_with_a_dot_needs_another_name_for_the_services():
+    command = ["helm", "template", "my.rel", CHART, "--set", BASE]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert "set fullnameOverride" in done.stderr
+    assert "name: store-members" in run(*command, "--set", "fullnameOverride=store")
