@@ -113,7 +113,7 @@ metrics:
 
 networkPolicy:
   # Lets only members connect to the peer port.
-  enabled: false
+  enabled: true
   # Who may connect to the client and metrics ports, as NetworkPolicy peers. Empty
   # allows everyone.
   clients: []

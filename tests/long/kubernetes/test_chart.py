@@ -256,3 +256,9 @@ def test_release_name_with_a_dot_needs_another_name_for_the_services():
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert "set fullnameOverride" in done.stderr
     assert "name: store-members" in run(*command, "--set", "fullnameOverride=store")
+
+
+def test_peer_port_is_closed_to_other_pods_by_default():
+    own, others = render("replicaCount=3")["NetworkPolicy", "kvd"]["spec"]["ingress"]
+    assert [*own] == ["from"]
+    assert others == {"ports": [{"port": "client"}, {"port": "metrics"}]}

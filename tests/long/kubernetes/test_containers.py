@@ -91,7 +91,7 @@ def test_default_release_keeps_its_secret_and_rejects_unsafe_upgrades(
     release.helm("test", "kvd")
     get_secret = ("get", "secret", "kvd-autopilot", "-o", "jsonpath={.data.secret}")
     secret = release.kubectl(*get_secret)
-    release.upgrade("networkPolicy.enabled=true")
+    release.upgrade("networkPolicy.enabled=false")
     assert release.kubectl(*get_secret) == secret
     budget = json.loads(release.kubectl("get", "pdb", "kvd", "-o", "json"))["status"]
     assert (budget["expectedPods"], budget["disruptionsAllowed"]) == (3, 1)
