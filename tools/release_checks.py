@@ -5,6 +5,9 @@ Runs the checks of a release that have not yet passed on the current files.
 lists its *inputs*, the files that can affect it. When it passes, a file in ``RESULTS``
 records its command and a digest of its inputs, and the check counts as passed for as
 long as both match. The exit status is 0 only if that is true of every check.
+
+Eight checks have all of kvd among their inputs. The others run once for each version,
+and again after a change to the packages that they are about.
 """
 
 from __future__ import annotations
@@ -59,6 +62,11 @@ class Check(NamedTuple):
         """The make target, which also names the check."""
         return self.command.split(maxsplit=1)[0]
 
+    @property
+    def follows_packages(self) -> bool:
+        """Whether a pass holds only for the packages that it built or installed."""
+        return PACKAGES in self.resources and self.inputs == EVERYTHING
+
     def reads(self, path: str) -> bool:
         """Return whether a file is one of the inputs."""
         for pattern in (f"!{RESULTS}/*", *reversed(self.inputs)):
@@ -77,14 +85,20 @@ COMMON = (
     *("!tests/integration/*", "!tests/long/*", "!tests/project/*"),
     "!tests/simulator/*",
 )
+# What a check depends on if it runs once for each version, apart from its subject.
+ONCE = (*COMMON, "!kvd/*", "kvd/__init__.py", "!newsfragments/*", "!tests/unit/*")
 INTEGRATION = (
     *COMMON,
     *("tests/integration/*", "tests/conformance/*", "tests/long/fresh/runbook.py"),
     *("*.rst", "docs/*", "deploy/*", "bench/*"),
 )
 # The helpers of the integration tests, for a check that runs only some of those tests.
-INTEGRATION_HELPERS = (*COMMON, "tests/integration/*", "!tests/*/test_*.py", "bench/*")
-CGROUPS = (*COMMON, "tests/long/memory_cgroup.py", "tests/fuzzer/*")
+INTEGRATION_HELPERS = (*ONCE, "tests/integration/*", "!tests/*/test_*.py", "bench/*")
+CGROUPS = ("tests/long/memory_cgroup.py", "tests/fuzzer/*")
+# The subjects that several checks share.
+CONSENSUS = ("kvd/raft/*", "kvd/replica/node/*", "kvd/replica/transport/*")
+DISK = ("kvd/replica/storage/*", "kvd/replica/disk_*", "kvd/frontend/space/*")
+LOCKS = ("kvd/client/*", "kvd/frontend/v3/concurrency/*", "kvd/frontend/v3/lease/*")
 # This is the longest check, and the others cover the rest of the server. Chart.yaml and
 # the patch for kubeadm are left out, because every release changes the version in them.
 KUBERNETES = (
@@ -116,40 +130,54 @@ CHECKS = (
         (*COMMON, "tests/long/upgrade/*"),
         "UPGRADE_FROM=previous",
     ),
-    Check("s3 BUILD=native", (*COMMON, "tests/long/s3/*")),
-    Check("bad-network BUILD=native", (*COMMON, "tests/long/bad_network.py")),
-    Check("memory-limit BUILD=native", CGROUPS),
+    Check("s3 BUILD=native", (*ONCE, "tests/long/s3/*", "kvd/features/backup/*")),
+    Check("bad-network BUILD=native", (*ONCE, "tests/long/bad_network.py", *LOCKS)),
+    Check("memory-limit BUILD=native", (*COMMON, *CGROUPS)),
     Check(
         "disk-budget BUILD=native",
-        (*CGROUPS, "tests/long/disk_budget.py", "tests/long/s3/*"),
+        (*ONCE, *CGROUPS, "tests/long/disk_budget.py", "tests/long/s3/*", *DISK),
         "QUOTAS=5",
     ),
-    Check("file-systems BUILD=native", (*COMMON, "tests/long/file_systems.py")),
+    Check("file-systems BUILD=native", (*ONCE, "tests/long/file_systems.py", *DISK)),
     Check(
         "large-queue BUILD=native",
-        (*COMMON, "tests/long/large_queue.py"),
+        (
+            *ONCE,
+            "tests/long/large_queue.py",
+            "kvd/client/recipes/*",
+            "kvd/store/mvcc/*",
+        ),
         "ITEMS=10000",
     ),
     Check(
         "lock-contention BUILD=native",
-        (*INTEGRATION_HELPERS, "tests/integration/contention/*"),
+        (*INTEGRATION_HELPERS, "tests/integration/contention/*", *LOCKS),
     ),
     Check(
         "recovery BUILD=native",
-        (*INTEGRATION_HELPERS, "tests/long/recovery/*"),
+        (*INTEGRATION_HELPERS, "tests/long/recovery/*", *LOCKS, "kvd/net/admission/*"),
         resources=(PORTS, TIMELY_CPU),
     ),
     Check(
         "large-move BUILD=native",
-        (*INTEGRATION_HELPERS, "tests/integration/kvctl/test_move.py"),
+        (
+            *INTEGRATION_HELPERS,
+            *("tests/integration/kvctl/test_move.py", "kvd/cli/kvctl/commands/move/*"),
+        ),
     ),
-    Check("life BUILD=native", (*COMMON, "tests/long/life/*", "docs/operations/*")),
+    Check(
+        "life BUILD=native",
+        (
+            *(*ONCE, "tests/long/life/*", "docs/operations/*"),
+            *("kvd/bootstrap/*", "kvd/net/tls/*"),
+        ),
+    ),
     Check(
         "stable-leader BUILD=native",
-        (*COMMON, "tests/long/stable_leader.py", "bench/*"),
+        (*ONCE, "tests/long/stable_leader.py", "bench/*", *CONSENSUS),
         resources=(PORTS, TIMELY_CPU),
     ),
-    Check("soak BUILD=native", (*COMMON, "bench/*"), "MINUTES=10"),
+    Check("soak BUILD=native", (*ONCE, "bench/*", *CONSENSUS), "MINUTES=10"),
     # These two run every integration test on the native build.
     Check(
         "delays BUILD=native SEED={seed}",
@@ -163,9 +191,14 @@ CHECKS = (
         "SEEDS=1000",
         resources=(),
     ),
-    Check("fuzz BUILD=native", (*COMMON, "tests/fuzzer/*"), "MINUTES=15", resources=()),
-    Check("newest-deps", EVERYTHING),
-    Check("pythons", EVERYTHING, "ONLY=newest"),
+    Check(
+        "fuzz BUILD=native",
+        (*ONCE, "tests/fuzzer/*", "kvd/net/*", "kvd/frontend/grpc/*"),
+        "MINUTES=15",
+        resources=(),
+    ),
+    Check("newest-deps", (*ONCE, "kvd/base/twisted_compat.py", "kvd/net/tls/*")),
+    Check("pythons", (*ONCE, "tests/long/pythons.py"), "ONLY=newest"),
     # The source archive contains every file.
     Check("release", EVERYTHING, resources=(PACKAGES,)),
     Check(
@@ -174,7 +207,11 @@ CHECKS = (
         resources=(PACKAGES, PORTS),
     ),
     Check("packages-debian12", EVERYTHING, resources=(PACKAGES, PORTS)),
-    Check("packages-debian13", EVERYTHING, resources=(PACKAGES, PORTS)),
+    Check(
+        "packages-debian13",
+        (*ONCE, "tests/long/fresh/*", "tools/*.sh", "deploy/debian/*", "deploy/kvd*"),
+        resources=(PACKAGES, PORTS),
+    ),
 )
 
 
@@ -251,7 +288,7 @@ class ReleaseChecks(Checks):
             return None
         if self._changed_inputs(check):
             return None
-        if PACKAGES in check.resources and not (
+        if check.follows_packages and not (
             recorded.packages and recorded.packages == self._packages()
         ):
             return None
@@ -291,7 +328,7 @@ class ReleaseChecks(Checks):
             result.seconds,
             result.counts,
             self._digest(check),
-            self._packages() if PACKAGES in check.resources else "",
+            self._packages() if check.follows_packages else "",
         )
         RESULTS.mkdir(parents=True, exist_ok=True)
         self._record(check).write_text(json.dumps(recorded._asdict(), indent=2) + "\n")

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from tests.support.pages import ROOT
-from tools.release_checks import CHECKS, EVERYTHING
+from tools.release_checks import CHECKS
 
 
 def make(*arguments, path=os.environ["PATH"]):
@@ -40,7 +40,7 @@ def test_mutants_need_an_unprivileged_user_and_a_module(tmp_path, user_id, messa
 def test_release_check_compiles_kvd_if_the_native_build_is_missing(check, tmp_path):
     plan = make("--dry-run", *check.command.split(), f"NATIVE={tmp_path}")
     assert plan.returncode == 0, plan.stderr
-    if check.inputs == EVERYTHING:
+    if "BUILD=native" not in check.command:
         return  # It builds or installs kvd itself.
     if check.target in {"kubernetes", "helm-values"}:
         assert "IMAGE_NATIVE=yes" in plan.stdout

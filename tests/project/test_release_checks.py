@@ -167,6 +167,8 @@ def test_inputs_include_the_tests_of_a_check_and_all_that_they_import(check):
         for pattern in KUBERNETES:
             assert pattern.startswith("!") or any(ROOT.glob(pattern)), pattern
         return
+    if "BUILD=native" not in check.command:
+        return  # It builds or installs kvd itself.
     command = ["make", "--dry-run", *check.command.split()]
     plan = subprocess.check_output(command, cwd=ROOT, text=True).split()
     pending = []
@@ -178,9 +180,32 @@ def test_inputs_include_the_tests_of_a_check_and_all_that_they_import(check):
             pending += [str(file.relative_to(ROOT)) for file in files]
         elif word in {"bench", "tests.simulator", "tests.fuzzer"}:
             pending.append(f"{word.replace('.', '/')}/__main__.py")
-    assert pending or check.inputs == release_checks.EVERYTHING
+    assert pending
     needed = set()
     while pending:
         needed.add(path := pending.pop())
         pending += imported_files(path) - needed
     assert sorted(path for path in needed if not check.reads(path)) == []
+
+
+def repeated_after(*paths):
+    return {check.target for check in CHECKS if any(map(check.reads, paths))}
+
+
+def test_fix_repeats_eight_checks_and_those_that_are_about_its_package():
+    always = {"upgrade", "delays", "not-delayed", "seeds", "memory-limit", "release"}
+    always |= {"installation", "packages-debian12"}
+    rest = ("tests/unit/cli/kvctl/test_tree.py", "docs/reference/kvctl.rst", "NEWS.rst")
+    assert repeated_after("kvd/cli/kvctl/tree.py", *rest) == always
+    assert repeated_after("kvd/features/backup/archive/stores.py") == {*always, "s3"}
+
+
+def test_new_version_repeats_every_check_but_those_of_kubernetes():
+    others = {check.target for check in CHECKS} - repeated_after("kvd/__init__.py")
+    assert others == {"kubernetes", "helm-values"}
+
+
+@pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.target)
+def test_subject_of_a_check_exists(check):
+    for pattern in check.inputs:
+        assert not pattern.startswith("kvd/") or any(ROOT.glob(pattern)), pattern
