@@ -45,4 +45,4 @@ class Unreachable(KvdError):
 
 
 class LookupFailed(KvdError):
-    """The DNS records do not exist, or the name server rejected the query."""
+    """The DNS records do not exist."""

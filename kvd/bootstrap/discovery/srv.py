@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import count
 from typing import Final, Protocol
@@ -26,7 +25,8 @@ from kvd.bootstrap.discovery.retries import retry_until_reachable
 TARGETS_MAX: Final = 100
 """Maximum number of members that the SRV records of a domain may list."""
 
-_SERVICE_NAMES: Final = (("https", "etcd-server-ssl"), ("http", "etcd-server"))
+_SCHEMES: Final = ("https", "http")
+_SERVICES: Final = ("etcd-server-ssl", "etcd-server")
 
 
 @attrs.frozen(order=True)
@@ -43,24 +43,47 @@ class SrvTarget:
         return f"{scheme}://{host}:{self.port}"
 
 
+SrvResult = Sequence[SrvTarget] | LookupFailed | Unreachable
+"""The targets of a name's SRV records, or the reason why none are known."""
+
+
 class DnsLookup(Protocol):
     """Looks up DNS records."""
 
-    def look_up_srv(self, name: str) -> Deferred[Sequence[SrvTarget]]:
-        """
-        Look up the SRV records of a name.
-
-        :raises LookupFailed: there are no such records.
-        :raises Unreachable: no name server responded.
-        """
+    def look_up_srv(self, names: Sequence[str]) -> Deferred[list[SrvResult]]:
+        """Look up the SRV records of several services in the same domain."""
 
     def look_up_addresses(self, host: str) -> Deferred[frozenset[str]]:
         """
-        Look up the IP addresses of a host.
+        Look up the IP addresses of a host, in the hosts file and then in DNS.
 
         :raises LookupFailed: the host has no address.
         :raises Unreachable: no name server responded.
         """
+
+
+async def _look_up_peers(
+    records: DnsLookup, domain: str, suffix: str
+) -> list[tuple[str, SrvTarget]]:
+    """Return the scheme and the target of each record. See :func:`peer_urls_in_dns`."""
+    services = [f"_{name}-{suffix}" if suffix else f"_{name}" for name in _SERVICES]
+    results = await records.look_up_srv([f"{it}._tcp.{domain}" for it in services])
+    peers, problems = [], []
+    for scheme, service, result in zip(_SCHEMES, services, results, strict=True):
+        if isinstance(result, Unreachable):
+            raise result
+        if isinstance(result, LookupFailed):
+            problems.append(f"error querying DNS SRV records for {service}: {result}")
+        else:
+            peers += [(scheme, target) for target in result]
+    if not peers:
+        raise DiscoveryFailed("; ".join(problems))
+    if len(peers) > TARGETS_MAX:
+        raise DiscoveryFailed(
+            f"the SRV records of {domain} list {len(peers)} members, but at most "
+            f"{TARGETS_MAX} are allowed"
+        )
+    return peers
 
 
 async def peer_urls_in_dns(records: DnsLookup, domain: str, suffix: str) -> list[str]:
@@ -71,14 +94,8 @@ async def peer_urls_in_dns(records: DnsLookup, domain: str, suffix: str) -> list
     :raises DiscoveryFailed: there are no records, or more than ``TARGETS_MAX``.
     :raises Unreachable: no name server responded.
     """
-    urls = []
-    for scheme, service in _SERVICE_NAMES:
-        name = f"_{service}{f'-{suffix}' if suffix else ''}._tcp.{domain}"
-        with suppress(LookupFailed):
-            urls += [target.url(scheme) for target in await records.look_up_srv(name)]
-    if not 0 < len(urls) <= TARGETS_MAX:
-        raise DiscoveryFailed(f"the SRV records of {domain} list {len(urls)} members")
-    return urls
+    peers = await _look_up_peers(records, domain, suffix)
+    return [target.url(scheme) for scheme, target in peers]
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -148,36 +165,15 @@ class SrvDiscovery:
     async def _look_up_members(self, own: dict[tuple[str, int], str]) -> InitialMembers:
         self._last_lookup_error = None
         specs: list[str] = []
-        problems = []
         numbers = (str(n) for n in count() if str(n) != self._name)
-        for scheme, service in _SERVICE_NAMES:
-            if self._suffix:
-                service += f"-{self._suffix}"  # noqa: PLW2901 -- intentional
-            try:
-                targets = await self._records.look_up_srv(
-                    f"_{service}._tcp.{self._domain}"
-                )
-            except LookupFailed as error:
-                problems.append(
-                    f"error querying DNS SRV records for _{service}: {error}"
-                )
-                continue
-            named = len(specs) + len(targets)
-            # Reject too many SRV targets early: resolving them all could take hours.
-            if named > TARGETS_MAX:
-                raise DiscoveryFailed(
-                    f"the SRV records of {self._domain} list {named} members, but at "
-                    f"most {TARGETS_MAX} are allowed"
-                )
-            for target in targets:
-                specs.append(
-                    await self._initial_cluster_entry(target, scheme, own, numbers)
-                )
-                self._log.info(
-                    "found member {member} in the DNS SRV records", member=specs[-1]
-                )
-        if not specs:
-            raise DiscoveryFailed("; ".join(problems))
+        peers = await _look_up_peers(self._records, self._domain, self._suffix)
+        for scheme, target in peers:
+            specs.append(
+                await self._initial_cluster_entry(target, scheme, own, numbers)
+            )
+            self._log.info(
+                "found member {member} in the DNS SRV records", member=specs[-1]
+            )
         try:
             return self._parse_members(",".join(specs))
         except ValueError as error:
@@ -201,7 +197,7 @@ class SrvDiscovery:
         """
         url = target.url(scheme)
         try:
-            addresses = await self._resolve_host(target.host)
+            addresses = await self._resolve_host(target.host, is_absolute=True)
         except LookupFailed as error:
             self._log.warn(
                 "cannot resolve SRV target {host}: {error}",
@@ -236,8 +232,12 @@ class SrvDiscovery:
             own |= {(address, parts.port or 0): url for address in addresses}
         return own
 
-    async def _resolve_host(self, host: str) -> frozenset[str]:
+    async def _resolve_host(
+        self, host: str, *, is_absolute: bool = False
+    ) -> frozenset[str]:
         address = normalize_ip(host)
         if address:
             return frozenset({address})
-        return await self._records.look_up_addresses(host)
+        return await self._records.look_up_addresses(
+            f"{host}." if is_absolute else host
+        )

@@ -17,10 +17,11 @@ from kvd.cli.kvctl.connection.library import background_reactor, run_coroutine
 from kvd.cli.kvctl.errors import CommandError
 
 TARGETS_MAX: Final = 1000
-TOTAL_SECONDS: Final = 6.0
-"""Timeout for one SRV lookup, including all name servers and retries."""
+TOTAL_SECONDS: Final = 12.0
+"""Timeout for the SRV lookup, including all names, name servers and retries."""
 
-_KINDS: Final = (("https", "-ssl"), ("http", ""))
+_SCHEMES: Final = ("https", "http")
+_KINDS: Final = ("-ssl", "")
 
 
 def client_urls(domain: str, service: str) -> list[str]:
@@ -40,21 +41,19 @@ async def look_up_client_urls(
     :param service: suffix of the record names, for a domain with several clusters.
     :raises CommandError: if there are no records of either kind.
     """
+    suffix = f"-{service}" if service else ""
+    names = [f"_etcd-client{kind}{suffix}._tcp.{domain}" for kind in _KINDS]
+    try:
+        results = await records.look_up_srv(names).addTimeout(TOTAL_SECONDS, clock)
+    except DeferredTimeout:
+        results = [Unreachable(f"no response within {TOTAL_SECONDS:g} s")] * len(names)
     urls = []
     problems = []
-    for scheme, kind in _KINDS:
-        suffix = f"-{service}" if service else ""
-        name = f"_etcd-client{kind}{suffix}._tcp.{domain.rstrip('.')}"
-        try:
-            targets = await records.look_up_srv(name).addTimeout(TOTAL_SECONDS, clock)
-        except (LookupFailed, Unreachable) as problem:
-            problems.append(f"  {name}: {problem}")
-        except DeferredTimeout:
-            problems.append(f"  {name}: no response within {TOTAL_SECONDS:g} s")
-        except UnicodeError:
-            problems.append(f"  {name}: not a valid domain name")
+    for scheme, name, result in zip(_SCHEMES, names, results, strict=True):
+        if isinstance(result, LookupFailed | Unreachable):
+            problems.append(f"  {name}: {result}")
         else:
-            urls += [f"{scheme}://{it.host}.:{it.port}" for it in targets[:TARGETS_MAX]]
+            urls += [f"{scheme}://{it.host}.:{it.port}" for it in result[:TARGETS_MAX]]
     if not urls:
         raise CommandError("\n".join(["cannot find the endpoints in DNS", *problems]))
     return urls

@@ -31,14 +31,17 @@ class FakeDns:
         self.hosts = hosts
         self.silent = set(silent)
 
-    def look_up_srv(self, name):
-        return self.respond(name, self.services.get(name), "is not known")
+    def look_up_srv(self, names):
+        return succeed(
+            [self.result(it, self.services.get(it), "is not known") for it in names]
+        )
 
     def look_up_addresses(self, host):
-        found = self.hosts.get(host)
-        return self.respond(host, found and frozenset(found), "is unknown")
+        host = host.removesuffix(".")
+        result = self.result(host, frozenset(self.hosts.get(host, ())), "is unknown")
+        return fail(result) if isinstance(result, Exception) else succeed(result)
 
-    def respond(self, name, found, otherwise):
+    def result(self, name, found, otherwise):
         if name in self.silent:
-            return fail(Unreachable(f"{name} could not be looked up"))
-        return succeed(found) if found else fail(LookupFailed(otherwise))
+            return Unreachable(f"{name} could not be looked up")
+        return found or LookupFailed(otherwise)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import pytest
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
-from kvd.bootstrap.discovery.dns_client import DnsClient
 from kvd.bootstrap.discovery.failures import LookupFailed
 from kvd.bootstrap.discovery.srv import SrvTarget
 from kvd.cli.kvctl.connection.srv import TARGETS_MAX, TOTAL_SECONDS, look_up_client_urls
 from kvd.cli.kvctl.errors import CommandError
+from tests.unit.bootstrap.discovery.name_servers import Network
 
 
 class FakeRecords:
@@ -19,12 +19,15 @@ class FakeRecords:
     def __init__(self):
         self.records = {}
 
-    def look_up_srv(self, name):
+    def look_up_srv(self, names):
         if self.records is None:
             return Deferred()
+        return succeed([self.result(name) for name in names])
+
+    def result(self, name):
         if name not in self.records:
-            return fail(LookupFailed("no such name"))
-        return succeed([SrvTarget(0, *target) for target in self.records[name]])
+            return LookupFailed("no such name")
+        return [SrvTarget(0, *target) for target in self.records[name]]
 
 
 @pytest.fixture
@@ -69,7 +72,7 @@ def test_missing_srv_records_error_names_both_lookups(records):
 
 def test_silent_name_server_is_reported(records):
     records.records = None
-    with pytest.raises(CommandError, match="no response within 6 s"):
+    with pytest.raises(CommandError, match="no response within 12 s"):
         lookup_urls(records)
 
 
@@ -80,6 +83,18 @@ def test_number_of_srv_targets_is_limited(records):
 
 
 @pytest.mark.parametrize("domain", ["a" * 64 + ".example", "a..b", "\udcff.example"])
-def test_invalid_domain_is_rejected(domain):
+def test_invalid_domain_is_rejected(tmp_path, domain):
     with pytest.raises(CommandError, match="not a valid domain name"):
-        lookup_urls(DnsClient(Clock(), [("192.0.2.1", 53)]), domain)
+        lookup_urls(Network(tmp_path).client(), domain)
+
+
+@pytest.mark.parametrize(
+    ("domain", "host"), [("etcd", "short.example"), ("etcd.", "rooted.example")]
+)
+def test_domain_is_completed_from_the_search_list_unless_it_ends_with_a_dot(
+    tmp_path, domain, host
+):
+    network = Network(tmp_path, "search shop.example", "options ndots:5")
+    network.add("_etcd-client._tcp.etcd.shop.example", "SRV", "0 0 1 short.example.")
+    network.add("_etcd-client._tcp.etcd", "SRV", "0 0 1 rooted.example.")
+    assert lookup_urls(network.client(), domain) == [f"http://{host}.:1"]
