@@ -69,14 +69,14 @@ class ProxyUrl(ValueType):
 
 
 class Domain(ValueType):
-    """Parses a DNS domain name, which may be empty."""
+    """Parses a DNS domain, which may be empty. A final dot makes it absolute."""
 
     metavar = "DOMAIN"
 
     def parse(self, text: str) -> str:
         if text and not (_DOMAIN.fullmatch(text) and len(text) <= _DOMAIN_MAX):
             raise ValueError("expected a DNS domain, such as example.com")
-        return text.removesuffix(".")
+        return text
 
 
 class SrvSuffix(ValueType):

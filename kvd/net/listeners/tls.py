@@ -106,7 +106,7 @@ class TlsManager:
         if not hosts:
             return
         if is_peer and config.discovery_srv and not port.settings.trusted_ca_file:
-            hosts = [config.discovery_srv]
+            hosts = [config.discovery_srv.removesuffix(".")]
         yield from port.own_certificate_problems(dict.fromkeys(hosts))
 
     def limit_handshakes(self, handshakes: int) -> None:
@@ -167,7 +167,7 @@ class TlsManager:
         if split_url(url).scheme != "https":
             return endpoint(self._reactor, url, seconds=seconds)
         trusted = self.peer.settings.trusted_ca_file
-        domain = "" if trusted else self._config.discovery_srv
+        domain = "" if trusted else self._config.discovery_srv.removesuffix(".")
         plain = url.replace("https:", "http:", 1)
         tcp_endpoint = endpoint(self._reactor, plain, seconds=seconds)
         return self.peer.endpoint(tcp_endpoint, domain or _host_of(url))

@@ -56,6 +56,7 @@ WEB_UI = {
     "kvd.health.health",
 }
 UNUSED = {
+    "dns",
     "kvd.bootstrap.discovery.token",
     "kvd.client",
     "kvd.server.proxy",

@@ -72,7 +72,7 @@ def test_invalid_discovery_proxy_is_rejected(text, why):
 
 
 def test_srv_domain_must_be_a_valid_dns_name():
-    assert Domain().parse("example.com.") == "example.com"
+    assert Domain().parse("example.com.") == "example.com."
     for text in ("-a", "a..b", "a b", ".", "é", "a" * 64, ".".join(["a" * 60] * 4)):
         with pytest.raises(ValueError, match="expected a DNS domain"):
             Domain().parse(text)
