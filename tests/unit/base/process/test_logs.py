@@ -247,6 +247,16 @@ def test_reopen_switches_to_a_new_file_after_rotation(tmp_path, outputs):
     assert [line.split()[-1] for line in new.splitlines()] == ["three", "four"]
 
 
+def test_other_users_cannot_read_a_new_log_file(tmp_path, outputs):
+    path = tmp_path / "kvd.log"
+    umask = os.umask(0o022)
+    try:
+        Logs(outputs=(str(path),), available=outputs, publisher=LogPublisher()).begin()
+    finally:
+        os.umask(umask)
+    assert path.stat().st_mode & 0o777 == 0o640
+
+
 def test_failed_reopen_keeps_writing_to_the_old_file(tmp_path, outputs):
     publisher, directory = LogPublisher(), tmp_path / "log"
     directory.mkdir()
