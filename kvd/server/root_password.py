@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import unicodedata
 from functools import partial
 from typing import Final
 
@@ -9,6 +10,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from kvd.base.process.key_files import read_key_file
+from kvd.base.secret_text import decode_secret
 from kvd.errors import ConfigError, Unavailable
 from kvd.frontend.passwords.hashing import hash_password
 from kvd.frontend.v3.calls import Caller
@@ -34,22 +36,33 @@ _HARMLESS: Final = (
 
 def read_root_password(path: str) -> bytes:
     """
-    Return the password in a file, without trailing newlines.
+    Return the password in a file, as an editor shows it.
 
-    :raises ConfigError: the file is unreadable, empty or not UTF-8.
+    :raises ConfigError: the file is unreadable, or is not one line of text.
     """
     try:
-        password = read_key_file(path).rstrip(b"\r\n")
-        password.decode()
+        password = decode_secret(read_key_file(path))
     except OSError as error:
         problem = error.strerror or str(error)
     except UnicodeDecodeError:
-        problem = "the password must be UTF-8 text"
+        problem = "the password must be UTF-8 or UTF-16 text"
     else:
-        if password:
-            return password
-        problem = "the file is empty"
+        problem = _password_problem(password)
+        if not problem:
+            return password.encode()
     raise ConfigError(f"root-password-file: {path}: {problem}")
+
+
+def _password_problem(password: str) -> str:
+    """Return why nobody could type a password, or an empty string."""
+    if not password:
+        return "the file is empty"
+    if len(password.splitlines()) > 1:
+        return "the file has several lines; leave only the one with the password"
+    for character in password.replace("\t", ""):
+        if unicodedata.category(character) == "Cc":
+            return f"remove the control character U+{ord(character):04X}"
+    return ""
 
 
 async def keep_auth_enabled(components: Components, password: bytes) -> None:

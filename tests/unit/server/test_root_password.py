@@ -12,6 +12,7 @@ from kvd.server.root_password import read_root_password
 from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.protobuf import messages as pb
 from kvd.testing.memory.simulation import MemorySimulation
+from tests.support.saved_text import saved_forms
 
 
 @pytest.fixture
@@ -62,10 +63,25 @@ def assert_password_is(simulation, password):
     assert password_matches(password, hashed.encode())
 
 
-@pytest.mark.parametrize("ending", [b"", b"\n", b"\r\n"])
-def test_only_trailing_newlines_are_stripped(file, ending):
-    file.write_bytes(b" a b " + ending)
-    assert read_root_password(str(file)) == b" a b "
+@pytest.mark.parametrize("saved", saved_forms("a b\tä"))
+def test_password_is_the_text_that_an_editor_shows(file, saved):
+    file.write_bytes(saved)
+    assert read_root_password(str(file)) == "a b\tä".encode()
+
+
+@pytest.mark.parametrize(
+    ("content", "why"),
+    [
+        ("# for root\nhunter2\n", "several lines"),
+        ("hunter2\r\n\r\nhunter3", "several lines"),
+        ("hunter2\x1a", "control character U.001A"),
+    ],
+)
+def test_password_that_nobody_could_type_is_rejected_and_not_shown(file, content, why):
+    file.write_bytes(content.encode())
+    with pytest.raises(ConfigError, match=why) as caught:
+        read_root_password(str(file))
+    assert "hunter" not in str(caught.value)
 
 
 @pytest.mark.parametrize(
