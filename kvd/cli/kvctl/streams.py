@@ -16,6 +16,7 @@ from collections.abc import Iterable
 from typing import BinaryIO, Final, NamedTuple, TextIO
 
 from kvd.base.gocompat.strings import printable
+from kvd.base.secret_text import read_secret_line
 
 ERROR_HANDLER: Final = "kvctl"
 """
@@ -127,8 +128,7 @@ def prompt_password(streams: Streams, prompt: str) -> str:
             raise
     # Bypass the buffer, so that a child process can read the rest of the input.
     unbuffered: BinaryIO = getattr(streams.stdin, "raw", streams.stdin)
-    line = unbuffered.readline().decode("utf-8", "surrogateescape")
-    return line.removesuffix("\n").removesuffix("\r")
+    return read_secret_line(unbuffered)
 
 
 def read_credentials(

@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from kvd.base.process.key_files import read_key_file
+from kvd.base.secret_text import decode_secret
 from kvd.errors import ArchiveCorrupt, ArchiveError
 from kvd.features.backup.archive.stores import ObjectStore
 
@@ -32,7 +33,7 @@ BLOCK_BYTES: Final = 1 << 20
 _ID_BYTES: Final = 8
 _SALT_BYTES: Final = 32
 _TAG_BYTES: Final = 16
-_KEY: Final = re.compile(rb"[0-9a-fA-F]{64}")
+_KEY: Final = re.compile(r"[0-9a-fA-F]{64}")
 _SUFFIX: Final = ".key-"
 # An archive's own directories, as opposed to others such as lost+found.
 _DIRECTORY: Final = re.compile(r"claims|[0-9][0-9TZ]*+-[-0-9a-f]++")
@@ -109,15 +110,17 @@ def load_key(path: str) -> BackupKey | None:
     if not path:
         return None
     try:
-        digits = read_key_file(path).strip()
+        digits = decode_secret(read_key_file(path))
     except OSError as error:
         raise ArchiveError(f"backup-key-file: {path}: {error.strerror}") from None
+    except UnicodeDecodeError:
+        digits = ""
     if not _KEY.fullmatch(digits):
         raise ArchiveError(
             f"backup-key-file: {path}: expected 64 hexadecimal digits, as printed by "
             "openssl rand -hex 32"
         )
-    return BackupKey(bytes.fromhex(digits.decode()))
+    return BackupKey(bytes.fromhex(digits))
 
 
 def read_key_id(read: Callable[[int], bytes]) -> str:

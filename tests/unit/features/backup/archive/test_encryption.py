@@ -9,6 +9,7 @@ from kvd.errors import ArchiveError
 from kvd.features.backup.archive import encryption
 from kvd.features.backup.archive.encryption import BackupKey, EncryptingStore, load_key
 from kvd.features.backup.archive.stores import DirectoryStore
+from tests.support.saved_text import saved_forms
 
 KEY, OTHER_KEY = BackupKey(b"a" * 32), BackupKey(b"b" * 32)
 
@@ -88,3 +89,9 @@ def test_invalid_key_file_says_how_to_make_a_key(tmp_path, content):
     (tmp_path / "key").write_bytes(content)
     with pytest.raises(ArchiveError, match="openssl rand -hex 32"):
         load_key(str(tmp_path / "key"))
+
+
+@pytest.mark.parametrize("saved", saved_forms("61" * 32))
+def test_key_does_not_depend_on_how_its_file_was_saved(tmp_path, saved):
+    (tmp_path / "key").write_bytes(saved)
+    assert load_key(str(tmp_path / "key")).key_id == KEY.key_id
