@@ -95,6 +95,7 @@ INTEGRATION = (
 # The helpers of the integration tests, for a check that runs only some of those tests.
 INTEGRATION_HELPERS = (*ONCE, "tests/integration/*", "!tests/*/test_*.py", "bench/*")
 CGROUPS = ("tests/long/memory_cgroup.py", "tests/fuzzer/*")
+S3_TESTS = ("tests/long/s3/*", "tests/unit/features/backup/*")
 # The subjects that several checks share.
 CONSENSUS = ("kvd/raft/*", "kvd/replica/node/*", "kvd/replica/transport/*")
 DISK = ("kvd/replica/storage/*", "kvd/replica/disk_*", "kvd/frontend/space/*")
@@ -130,12 +131,12 @@ CHECKS = (
         (*COMMON, "tests/long/upgrade/*"),
         "UPGRADE_FROM=previous",
     ),
-    Check("s3 BUILD=native", (*ONCE, "tests/long/s3/*", "kvd/features/backup/*")),
+    Check("s3 BUILD=native", (*ONCE, *S3_TESTS, "kvd/features/backup/*")),
     Check("bad-network BUILD=native", (*ONCE, "tests/long/bad_network.py", *LOCKS)),
     Check("memory-limit BUILD=native", (*COMMON, *CGROUPS)),
     Check(
         "disk-budget BUILD=native",
-        (*ONCE, *CGROUPS, "tests/long/disk_budget.py", "tests/long/s3/*", *DISK),
+        (*ONCE, *CGROUPS, "tests/long/disk_budget.py", *S3_TESTS, *DISK),
         "QUOTAS=5",
     ),
     Check("file-systems BUILD=native", (*ONCE, "tests/long/file_systems.py", *DISK)),
