@@ -17,10 +17,10 @@ from tests.simulator.simulation import (
     plan_of,
     seeds_with,
 )
-from tests.simulator.upgrades import FIRST_RELEASE
+from tests.simulator.upgrades import LOWEST_LEVEL
 
 FLAGS = [field.name for field in attrs.fields(SeedPlan) if field.type == "bool"]
-LEVELS = {f"from level {level}": level for level in range(FIRST_RELEASE, OLD + 1)}
+LEVELS = {f"from level {level}": level for level in range(LOWEST_LEVEL, OLD + 1)}
 
 INCOMPATIBLE = {
     frozenset(pair)
@@ -29,7 +29,7 @@ INCOMPATIBLE = {
         *combinations(LEVELS, 2),
         *product(FINAL_CHECKS, ("forced", "tight limits")),
         *product(("one member",), ("cloned", "failover faults")),
-        ("forced", f"from level {FIRST_RELEASE}"),
+        ("forced", f"from level {LOWEST_LEVEL}"),
     )
 }
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from kvd.raft.messages import AppendReceipt, Message, Propose
-from kvd.replica.node.peers.events import PeerEvents
 from tests.simulator.ledger import NEW
 
 if TYPE_CHECKING:
@@ -17,40 +15,8 @@ PAUSE_SECONDS = 0.4
 BACK_SHARE = 0.25
 
 
-FIRST_RELEASE = 4
-"""The feature level of kvd 1.0."""
-
-
-SECOND_RELEASE = 5
-"""The feature level of kvd 2.0."""
-
-
-class SecondReleaseEvents:
-    """Makes a node react to its transport as kvd 2.0 does."""
-
-    def __init__(self, events: PeerEvents) -> None:
-        self._events = events
-
-    def __getattr__(self, name: str) -> object:
-        return getattr(self._events, name)
-
-    def message_received(self, message: Message) -> None:
-        """Drop receipts and resent proposals, which kvd 2.0 cannot decode."""
-        is_resent = type(message) is Propose and message.is_resent
-        if type(message) is not AppendReceipt and not is_resent:
-            self._events.message_received(message)
-
-
-class FirstReleaseEvents(SecondReleaseEvents):
-    """Makes a node react to its transport as kvd 1.0 does."""
-
-    def message_received(self, message: Message) -> None:
-        """Drop a proposal that is bound to a term, which kvd 1.0 cannot decode."""
-        if type(message) is not Propose or not message.term:
-            super().message_received(message)
-
-    def peer_down(self, member_id: int) -> None:
-        """Do nothing, because kvd 1.0 does not detect crashes."""
+LOWEST_LEVEL = 4
+"""The lowest feature level at which the simulator holds a cluster."""
 
 
 class Upgrades:

@@ -24,7 +24,7 @@ def _read() -> dict[str, Release]:
 RELEASES = _read()
 """The releases by version, oldest first."""
 PREVIOUS = list(RELEASES)[-1]
-"""The version from which the stability policy promises a rolling upgrade."""
+"""The version of the last release."""
 
 
 def versions_since(first: str) -> list[str]:
@@ -33,9 +33,14 @@ def versions_since(first: str) -> list[str]:
     return versions[versions.index(first) :]
 
 
-def upgrade_sources(versions: list[str]) -> list[str]:
-    """Return ``versions``, or only the previous one with ``UPGRADE_FROM=previous``."""
-    return [PREVIOUS] if os.environ.get("UPGRADE_FROM") == "previous" else versions
+def upgrade_sources() -> list[str]:
+    """
+    Return the versions from which a rolling upgrade must work.
+
+    With ``UPGRADE_FROM=previous``, return only the last one.
+    """
+    is_narrowed = os.environ.get("UPGRADE_FROM") == "previous"
+    return versions_since(PREVIOUS if is_narrowed else "27.2.5")
 
 
 def add_release(release: Release) -> None:

@@ -126,10 +126,9 @@ def test_timer_backs_up_a_moved_data_directory_and_the_guide_restores_it(
     host.type([Line("kvctl get place --print-value-only", "new\n")])
 
 
-# In 27.2.2, kvd.yml was still a conffile.
-@pytest.fixture(params=["27.2.2", releases.PREVIOUS])
-def earlier_release(request):
-    return releases.RELEASES[request.param]
+@pytest.fixture
+def earlier_release():
+    return releases.RELEASES[releases.PREVIOUS]
 
 
 @pytest.fixture

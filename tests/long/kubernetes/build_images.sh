@@ -49,13 +49,13 @@ build_release() {
     git archive --prefix="$1/" "$2" | tar -x -C "$out"
     IMAGE_NATIVE=no build "kvd-$1" "$out/$1"
 }
-mapfile -t releases < <(sed -n '/^2\.0\.0 /,$p' tests/support/releases.txt)
+mapfile -t releases < <(sed -n '/^27\.2\.5 /,$p' tests/support/releases.txt)
 if [ "${UPGRADE_FROM:-}" = previous ]; then
-    # Other tests need two images that the chart must reject: the first of these, and
-    # the last one below the current feature level.
+    # Another test needs an image that the chart must reject: the last one below the
+    # current feature level.
     level=$(sed -n 's/^NEWEST: Final = //p' kvd/store/membership/feature_level.py)
     lower=$(printf '%s\n' "${releases[@]}" | awk -v level="$level" '$3 < level' | tail -n 1)
-    releases=("${releases[0]}" "$lower" "${releases[-1]}")
+    releases=("$lower" "${releases[-1]}")
 fi
 for release in "${releases[@]}"; do
     read -r version commit _ <<< "$release"

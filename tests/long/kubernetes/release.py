@@ -38,9 +38,7 @@ def create_namespace(name):
 def call(connection, method, token=None, **fields):
     """Call the v3 JSON gateway, as the user of the token or else the certificate."""
     body = json.dumps(fields, default=lambda data: b64encode(data).decode())
-    headers = (
-        {"Authorization": token} if token else {"Connection": "kvd-client-certificate"}
-    )
+    headers = {"Authorization": token} if token else {}
     connection.request("POST", f"/v3/{method}", body, headers)
     response = connection.getresponse()
     text = response.read()

@@ -29,7 +29,7 @@ from tests.long.kubernetes.release import (
 )
 from tests.long.s3.seaweedfs import BUCKET, run_seaweedfs
 from tests.support.polling import until
-from tests.support.releases import PREVIOUS, upgrade_sources, versions_since
+from tests.support.releases import PREVIOUS, upgrade_sources
 
 VOTERS = ("kvd-0", "kvd-1", "kvd-2")
 
@@ -104,7 +104,6 @@ def test_default_release_keeps_its_secret_and_rejects_unsafe_upgrades(
             for values, reason in (
                 ("config.snapshot-count=many", "snapshot-count: expected"),
                 ("config.snapshot-cuont=1", "did you mean snapshot-count"),
-                (f"image.repository={IMAGE}-2.0.0", "26.12.0 or later"),
             ):
                 assert reason in release.upgrade(values, check=False)
             for values in ("tls.existingSecret=tls", "clusterDomain=example.org"):
@@ -526,7 +525,7 @@ def test_cluster_is_never_open_or_silently_empty(release, deploy, tmp_path):
         release.settle(3)
 
 
-@pytest.mark.parametrize("version", upgrade_sources(versions_since("2.0.0")))
+@pytest.mark.parametrize("version", upgrade_sources())
 def test_release_of_an_earlier_chart_upgrades_under_load(release, version):
     release.password = PASSWORD
     chart = ROOT / f"build/kubernetes/{version}/deploy/helm/kvd"

@@ -277,7 +277,7 @@ def test_disconnect_at_any_stage_of_a_large_gateway_response_frees_its_memory(
 @pytest.mark.parametrize("method", ["range", "put"])
 @pytest.mark.parametrize(
     "headers",
-    ["", "Connection: kvd-client-certificate\r\n", "Sec-Fetch-Site: same-origin\r\n"],
+    ["", "Sec-Fetch-Site: same-origin\r\n"],
 )
 def test_client_certificate_names_the_caller(port, service, method, headers):
     port.site.add_certificate_names = lambda *_: ClientIdentity("10.0.0.9", ("root",))
