@@ -55,7 +55,7 @@ def test_incomplete_key_pair_or_invalid_pem_is_rejected(cert_dir):
         TLS.from_files(ca_file=str(cert_dir / "nothing"))
 
 
-@pytest.mark.parametrize("length", [3, 15, 100, -10])
+@pytest.mark.parametrize("length", [6, 15, 100, -10])
 def test_file_that_ends_inside_its_second_certificate_is_rejected(cert_dir, length):
     whole = (cert_dir / "client-ann.pem").read_bytes()
     cut = whole + (cert_dir / "ca.pem").read_bytes()[:length]

@@ -5,11 +5,14 @@ from __future__ import annotations
 import os
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from threading import Lock
 from typing import NamedTuple
 
+from kvd.base.process.key_files import FILE_BYTES_MAX, read_key_file
 from kvd.cli.kvctl.errors import CommandError, RetryNotices
+from kvd.net.pem import Block, PemError, certificate_blocks, private_key_block
 
 
 class TlsFiles(NamedTuple):
@@ -50,25 +53,32 @@ class TlsFiles(NamedTuple):
         context.hostname_checks_common_name = False
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         if self.certificate:
-            _check_readable(self.certificate)
-            _check_readable(self.key)
-            try:
-                context.load_cert_chain(
-                    self.certificate, self.key, _reject_encrypted_key
-                )
-            except (OSError, ValueError) as error:
-                raise _invalid_file_error(
-                    f"{self.certificate}, {self.key}", error
-                ) from None
-        if not self.ca:
+            self._load_key_pair(context)
+        if self.ca:
+            _load_certificates(self.ca, context)
+        else:
             context.load_default_certs()
-            return context
-        _check_readable(self.ca)
-        try:
-            context.load_verify_locations(self.ca)
-        except OSError as error:
-            raise _invalid_file_error(self.ca, error) from None
         return context
+
+    def _load_key_pair(self, context: ssl.SSLContext) -> None:
+        # OpenSSL would not say which certificate of a chain is malformed.
+        scratch = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        chain = _load_certificates(self.certificate, scratch)
+        with _reading(self.key) as data:
+            key = private_key_block(data)
+            with (
+                _canonical_file(self.certificate, chain) as chain_path,
+                _canonical_file(self.key, [key]) as key_path,
+            ):
+                try:
+                    context.load_cert_chain(chain_path, key_path)
+                except ssl.SSLError as error:
+                    if error.reason is None:
+                        raise key.error() from None
+                    why = error.reason.replace("_", " ").lower()
+                    raise CommandError(
+                        f"cannot use {self.certificate} with {self.key}: {why}"
+                    ) from None
 
     def unverified_context(self) -> ssl.SSLContext:
         """Like :meth:`context`, but accept any server certificate."""
@@ -150,19 +160,52 @@ def _file_version(path: str) -> tuple[int, ...]:
     return status.st_ino, status.st_ctime_ns, status.st_size
 
 
-def _reject_encrypted_key() -> str:
-    raise ValueError("encrypted private keys are not supported")
-
-
-def _check_readable(path: str) -> None:
+@contextmanager
+def _reading(path: str) -> Iterator[bytes]:
+    """Provide a file's contents, and name the file in any error about them."""
     try:
-        with open(path, "rb"):
-            pass
+        data = read_key_file(path)
+        if len(data) > FILE_BYTES_MAX:
+            raise CommandError(f"{path} is larger than {FILE_BYTES_MAX} bytes")
+        yield data
     except OSError as error:
         why = os.strerror(error.errno or 0).lower()
         raise CommandError(f"cannot read {path}: {why}") from None
+    except PemError as error:
+        raise CommandError(f"{path} {error}") from None
 
 
-def _invalid_file_error(what: str, error: Exception) -> CommandError:
-    why = getattr(error, "reason", "") or error
-    return CommandError(f"{what}: {str(why).replace('_', ' ').lower()}")
+def _load_certificates(path: str, context: ssl.SSLContext) -> list[Block]:
+    """Make a context trust the certificates in a file, and return them."""
+    with _reading(path) as data:
+        blocks = certificate_blocks(data)
+        for block in blocks:
+            der = block.der()
+            try:
+                context.load_verify_locations(cadata=der)
+            except (ssl.SSLError, ValueError):
+                raise block.error() from None
+    return blocks
+
+
+@contextmanager
+def _canonical_file(path: str, blocks: list[Block]) -> Iterator[str]:
+    """
+    Provide the path of a file that has exactly these blocks, in the strict form.
+
+    The standard library loads a key pair only from files. Unless the original is such a
+    file, a pipe stands in for it, so that no copy of a key reaches the disk.
+    """
+    data = b"".join(block.canonical() for block in blocks)
+    if data == read_key_file(path):
+        yield path
+        return
+    reader, writer = os.pipe()
+    try:
+        os.set_blocking(writer, False)
+        with open(writer, "wb", buffering=0) as pipe:
+            if pipe.write(data) != len(data):
+                raise CommandError(f"{path} is too large for a TLS handshake")
+        yield f"/dev/fd/{reader}"
+    finally:
+        os.close(reader)

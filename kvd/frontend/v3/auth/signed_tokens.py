@@ -5,21 +5,20 @@ Signed authentication tokens (JWT), which name their user and need no stored sta
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Any, Final
 
 import jwt
-from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from kvd.base.process.key_files import read_key_file
 from kvd.config import TokenSigning
 from kvd.errors import ConfigError
+from kvd.net.pem import find_blocks
+from kvd.net.tls.certificate_names import PARSE_ERRORS
+from kvd.net.tls.parsing import parse_certificates, parse_private_key
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 _REVISIONS: Final = 1 << 63
-_CERTIFICATE: Final = b"-----BEGIN CERTIFICATE-----"
 # Disable the JWT library's claim checks. kvd checks the expiry against its own clock,
 # and etcd ignores the other standard claims.
 _UNCHECKED: Final = {
@@ -122,22 +121,30 @@ def _verification_key(key: jwt.Key) -> jwt.Key:
 
 
 def _read_key(method: str, path: str) -> jwt.Key | None:
-    """Load a JWT signing key from a file. For a certificate, use its public key."""
+    """Load a JWT signing key from a file."""
     if not path:
         return None
     try:
         data = read_key_file(path)
-        if _CERTIFICATE in data and b"PRIVATE KEY" not in data and method[:2] != "HS":
-            key = x509.load_pem_x509_certificate(data).public_key()
-            data = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
-        return jwt.Key.load(data, method)
+        return jwt.Key.load(data if method[:2] == "HS" else _parse_key(data), method)
     except OSError as error:
         # The secret itself is easily given in place of its file's name.
         may_be_secret = method[:2] == "HS" or "PRIVATE KEY" in path
         file = "the file that holds the secret" if may_be_secret else path
         raise ConfigError([f"auth-token: {file}: {error.strerror}"]) from None
-    except (TypeError, ValueError, UnsupportedAlgorithm, jwt.PyJWTError):
+    except (*PARSE_ERRORS, jwt.PyJWTError):
         raise _invalid_key_error(path, f"key for {method}") from None
+
+
+def _parse_key(data: bytes) -> Any:  # noqa: ANN401 -- PyJWT checks the key's type
+    """Return a PEM file's private key, its public key, or its certificate's key."""
+    blocks = list(find_blocks(data))
+    if any(b"PRIVATE KEY" in block.label for block in blocks):
+        return parse_private_key(data)
+    for block in blocks:
+        if b"PUBLIC KEY" in block.label:
+            return block.canonical()
+    return parse_certificates(data)[0].public_key()
 
 
 def _invalid_key_error(path: str, wanted: str) -> ConfigError:
