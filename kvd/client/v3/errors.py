@@ -18,7 +18,11 @@ class LeaseNotFound(RequestRejected):
 
 
 class PermissionDenied(RequestRejected):
-    """The user does not have the required permission."""
+    """
+    The user does not have the required permission.
+
+    With kvd as the server, the message names the user, the key and that permission.
+    """
 
 
 class NoSpace(RequestRejected):

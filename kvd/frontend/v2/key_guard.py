@@ -6,9 +6,11 @@ from typing import Final
 
 from kvd.frontend.v2.authorization import describe_user
 from kvd.frontend.v2.key_params import KeyParams
+from kvd.store.mvcc.permissions import quote_name
 from kvd.store.v2.access import KeyAccess, prefix_of
 from kvd.store.v2.commands import Op, V2Identity
 from kvd.store.v2.events import Event
+from kvd.store.v2.text import encode_text
 
 
 class EventScreen:
@@ -74,11 +76,11 @@ def describe_denial(
     needs = f"{describe_user(by)} needs {kind} permission for"
     if is_request_allowed(access, by, method, path, params):
         # Only etcd's rule objects, which compares the path as the client has sent it.
-        return f"{needs} {path}{'*' if params.recursive else ''}"
-    prefix = f"the prefix {prefix_of(path)}"
+        return f"{needs} the pattern {_quote(path + '*')}"
+    prefix = f"the prefix {_quote(prefix_of(path))}"
     if method == "POST" or (params.recursive and _is_watch(method, params)):
         return f"{needs} {prefix}"
-    return f"{needs} the key {path}, or for {prefix} if that is a directory"
+    return f"{needs} the key {_quote(path)}, or for {prefix} if that is a directory"
 
 
 def store_operation_for(method: str, params: KeyParams) -> Op:
@@ -93,6 +95,10 @@ def store_operation_for(method: str, params: KeyParams) -> Op:
     if method == "POST":
         return Op.CREATE_IN_ORDER
     return Op.COMPARE_AND_DELETE if compares else Op.DELETE
+
+
+def _quote(path: str) -> str:
+    return quote_name(encode_text(path))
 
 
 def _is_watch(method: str, params: KeyParams) -> bool:

@@ -19,8 +19,10 @@ from kvd.store.mvcc.leases import Lease, LeaseOwner
 from kvd.store.mvcc.permission_cache import PermissionCache
 from kvd.store.mvcc.permissions import (
     LeaseAccessChecker,
+    MissingPermission,
     UserPermissions,
-    is_request_allowed,
+    find_missing_permission,
+    quote_name,
     requires_root,
 )
 from kvd.store.mvcc.rpc_errors import Rejection
@@ -41,6 +43,9 @@ _STEP_ITEMS: Final = 256
 # How many changes to users and roles a restore is assumed to lose at most.
 _LOST_CHANGES_MAX: Final = 1_000_000
 _READ, _WRITE, _READWRITE = 0, 1, 2
+_OWNERS_KEYS: Final = MissingPermission(
+    "write permission for all keys that the owner of the lease may write"
+)
 
 Grants: TypeAlias = dict[tuple[bytes, bytes], int]
 """
@@ -122,6 +127,11 @@ class User(ValueClass):
         ).SerializeToString()
 
 
+def describe_v3_user(name: str) -> str:
+    """Name a user in a denial."""
+    return f"the user {quote_name(name.encode('utf-8', 'backslashreplace'))}"
+
+
 def permission_messages(grants: Grants) -> list[pb.Permission]:
     """Return a role's permissions as protobuf messages, sorted by key."""
     return [
@@ -196,19 +206,24 @@ class Accounts:
         if user is None:
             if requires_root(request):
                 return rpc_errors.USER_NOT_FOUND
-            return rpc_errors.PERMISSION_DENIED
+            return rpc_errors.denial(
+                f"{describe_v3_user(principal.user)} does not exist"
+            )
         if not self.is_credential_valid(principal):
             return rpc_errors.AUTH_OLD_REVISION
         lease_keys = LeaseAccessChecker(leases, user.name, user.created)
         permissions = self.effective_permissions(user)
-        if is_request_allowed(permissions, request, lease_keys) and (
-            not isinstance(request, pb.LeaseRevokeRequest)
-            or self._may_revoke_lease(user, leases.get(request.ID))
-        ):
-            return None
+        missing = find_missing_permission(permissions, request, lease_keys)
+        if missing is None:
+            if not isinstance(request, pb.LeaseRevokeRequest) or self._may_revoke_lease(
+                user, leases.get(request.ID)
+            ):
+                return None
+            missing = _OWNERS_KEYS
         if lease_keys.is_over_limit:
             return rpc_errors.TOO_MANY_OPS
-        return rpc_errors.PERMISSION_DENIED
+        reason = f"{describe_v3_user(user.name)} needs {missing.description}"
+        return rpc_errors.denial(reason, missing.key)
 
     def _may_revoke_lease(self, caller: User, lease: Lease | None) -> bool:
         """

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from kvd.base.sorted_map import SortedMap
-from kvd.store.mvcc.intervals import Interval, interval
+from kvd.store.mvcc.intervals import FROM_KEY, Interval, interval
 from kvd.store.mvcc.leases import Lease
 from kvd.store.protobuf import messages as pb
+
+_QUOTED_BYTES_MAX: Final = 256
 
 
 class KeyRanges:
@@ -170,23 +173,39 @@ class LeaseAccessChecker:
         return ranges.contains_all_keys(lease.keys)
 
 
+class MissingPermission(NamedTuple):
+    """
+    What a denied request needs.
+
+    :ivar description: completes the sentence "the user ann needs ...".
+    :ivar key: the first key of the range that lacks permission, if there is one.
+    """
+
+    description: str
+    key: bytes = b""
+
+
+_ROOT_ROLE: Final = MissingPermission("the root role")
+
 # A function that checks the permissions for one type of request. Its second argument is
 # typed as Any because each function takes a different request class.
-_Rule: TypeAlias = Callable[[UserPermissions, Any, LeaseAccessChecker], bool]
+_Rule: TypeAlias = Callable[
+    [UserPermissions, Any, LeaseAccessChecker], MissingPermission | None
+]
 
 
-def is_request_allowed(
+def find_missing_permission(
     permissions: UserPermissions, request: pb.Message, leases: LeaseAccessChecker
-) -> bool:
+) -> MissingPermission | None:
     """
-    True if a user's permissions allow a request.
+    Return the first permission that a user lacks for a request, or None.
 
     :param leases: checks lease requests, which need access to all attached keys.
     """
+    if permissions.is_root:
+        return None
     rule = _RULES.get(type(request))
-    return permissions.is_root or (
-        rule is not None and rule(permissions, request, leases)
-    )
+    return _ROOT_ROLE if rule is None else rule(permissions, request, leases)
 
 
 def requires_root(request: pb.Message) -> bool:
@@ -194,100 +213,146 @@ def requires_root(request: pb.Message) -> bool:
     return type(request) not in _RULES
 
 
-def _allows_range(
-    permissions: UserPermissions, request: pb.RangeRequest, _leases: LeaseAccessChecker
-) -> bool:
-    return permissions.read.contains_range(interval(request.key, request.range_end))
+def quote_name(name: bytes) -> str:
+    """Quote a key or a user name for a denial, and shorten it if it is long."""
+    text = name[:_QUOTED_BYTES_MAX].decode("utf-8", "backslashreplace")
+    quoted = json.dumps(text, ensure_ascii=False)
+    return f"{quoted}..." if len(name) > _QUOTED_BYTES_MAX else quoted
 
 
-def _allows_put(
-    permissions: UserPermissions, request: pb.PutRequest, leases: LeaseAccessChecker
-) -> bool:
-    key_range = interval(request.key, b"")
-    return (
-        permissions.write.contains_range(key_range)
-        and (not request.prev_kv or permissions.read.contains_range(key_range))
-        and (not request.lease or leases.may_use_lease(permissions, request.lease))
+def _check_keys(
+    granted: KeyRanges, access: str, key: bytes, range_end: bytes
+) -> MissingPermission | None:
+    if granted.contains_range(interval(key, range_end)):
+        return None
+    return MissingPermission(
+        f"{access} permission for {_describe_keys(key, range_end)}", key
     )
 
 
-def _allows_delete_range(
+def _describe_keys(key: bytes, range_end: bytes) -> str:
+    start = quote_name(key)
+    if range_end in {b"", key + b"\0"}:
+        return f"the key {start}"
+    if range_end == FROM_KEY:
+        return f"all keys from {start}"
+    if key and key[:-1] == range_end[:-1] and key[-1] + 1 == range_end[-1]:
+        return f"the prefix {start}"
+    return f"the keys from {start} up to {quote_name(range_end)}"
+
+
+def _check_range(
+    permissions: UserPermissions,
+    request: Any,  # noqa: ANN401 -- any message with a key range
+    _leases: LeaseAccessChecker,
+) -> MissingPermission | None:
+    return _check_keys(permissions.read, "read", request.key, request.range_end)
+
+
+def _check_write(
+    permissions: UserPermissions, key: bytes, range_end: bytes, prev_kv: bool
+) -> MissingPermission | None:
+    missing = _check_keys(permissions.write, "write", key, range_end)
+    if missing is None and prev_kv:
+        return _check_keys(permissions.read, "read", key, range_end)
+    return missing
+
+
+def _check_put(
+    permissions: UserPermissions, request: pb.PutRequest, leases: LeaseAccessChecker
+) -> MissingPermission | None:
+    missing = _check_write(permissions, request.key, b"", request.prev_kv)
+    if missing is None and request.lease:
+        return _check_lease(permissions, request.lease, leases)
+    return missing
+
+
+def _check_delete_range(
     permissions: UserPermissions,
     request: pb.DeleteRangeRequest,
     _leases: LeaseAccessChecker,
-) -> bool:
-    key_range = interval(request.key, request.range_end)
-    return permissions.write.contains_range(key_range) and (
-        not request.prev_kv or permissions.read.contains_range(key_range)
-    )
+) -> MissingPermission | None:
+    return _check_write(permissions, request.key, request.range_end, request.prev_kv)
 
 
-def _allows_txn(
+def _check_txn(
     permissions: UserPermissions, request: pb.TxnRequest, leases: LeaseAccessChecker
-) -> bool:
+) -> MissingPermission | None:
     """
-    True if a user may run a transaction's compares and both of its branches.
+    Check a transaction's compares and both of its branches.
 
     Compares need read permission, since their outcome could leak key contents.
     """
     for compare in request.compare:
-        if not permissions.read.contains_range(
-            interval(compare.key, compare.range_end)
-        ):
-            return False
+        missing = _check_range(permissions, compare, leases)
+        if missing is not None:
+            return missing
     for branch in (request.success, request.failure):
         for operation in branch:
             kind = operation.WhichOneof("request")
-            if kind and not is_request_allowed(
-                permissions, getattr(operation, kind), leases
-            ):
-                return False
-    return True
+            if kind:
+                inner = getattr(operation, kind)
+                missing = find_missing_permission(permissions, inner, leases)
+                if missing is not None:
+                    return missing
+    return None
 
 
-def _allows_watch(
+def _check_watch(
     permissions: UserPermissions, request: pb.WatchRequest, leases: LeaseAccessChecker
-) -> bool:
+) -> MissingPermission | None:
     if request.WhichOneof("request_union") != "create_request":
-        return True
-    return _allows_watch_create(permissions, request.create_request, leases)
+        return None
+    return _check_watch_create(permissions, request.create_request, leases)
 
 
-def _allows_watch_create(
+def _check_watch_create(
     permissions: UserPermissions,
     request: pb.WatchCreateRequest,
     _leases: LeaseAccessChecker,
-) -> bool:
-    return permissions.read.contains_range(
-        interval(request.key or b"\0", request.range_end)
-    )
+) -> MissingPermission | None:
+    key = request.key or b"\0"
+    return _check_keys(permissions.read, "read", key, request.range_end)
 
 
-def _allows_lease_use(
-    permissions: UserPermissions,
-    request: Any,  # noqa: ANN401 -- any request with a lease ID
-    leases: LeaseAccessChecker,
-) -> bool:
-    return leases.may_use_lease(permissions, request.ID)
+def _check_lease(
+    permissions: UserPermissions, lease_id: int, leases: LeaseAccessChecker
+) -> MissingPermission | None:
+    if leases.may_use_lease(permissions, lease_id):
+        return None
+    return _for_lease_keys("write", lease_id)
 
 
-def _allows_lease_time_to_live(
+def _check_lease_time_to_live(
     permissions: UserPermissions,
     request: pb.LeaseTimeToLiveRequest,
     leases: LeaseAccessChecker,
-) -> bool:
-    return not request.keys or leases.are_lease_keys_in_ranges(
+) -> MissingPermission | None:
+    if request.keys and not leases.are_lease_keys_in_ranges(
         permissions.read, request.ID
-    )
+    ):
+        return _for_lease_keys("read", request.ID)
+    return None
+
+
+def _for_lease_keys(access: str, lease_id: int) -> MissingPermission:
+    # The keys are not named, because the user may not be allowed to list them.
+    return MissingPermission(f"{access} permission for all keys of lease {lease_id:x}")
+
+
+def _root_unless(is_own: bool) -> MissingPermission | None:
+    return None if is_own else _ROOT_ROLE
 
 
 _ENTRY_RULES: Final[dict[str, _Rule]] = {
-    "any_user": lambda _permissions, _request, _leases: True,
-    "same_user": lambda _, request, leases: request.user == leases.user,
-    "write_range": _allows_delete_range,
-    "use_lease": _allows_lease_use,
-    "put": _allows_put,
-    "txn": _allows_txn,
+    "any_user": lambda _permissions, _request, _leases: None,
+    "same_user": lambda _, request, leases: _root_unless(request.user == leases.user),
+    "write_range": _check_delete_range,
+    "use_lease": lambda caller, request, leases: _check_lease(
+        caller, request.ID, leases
+    ),
+    "put": _check_put,
+    "txn": _check_txn,
 }
 """The rules that a Raft log entry can name in ``proto/kvdpb/storage.proto``."""
 
@@ -297,15 +362,19 @@ _RULES: Final[dict[type, _Rule]] = {
         for request_class, kind in pb.ENTRY_KINDS.items()
         if pb.ENTRY_TRAITS[kind].permission
     },
-    pb.RangeRequest: _allows_range,
-    pb.WatchRequest: _allows_watch,
-    pb.WatchCreateRequest: _allows_watch_create,
-    pb.LeaseKeepAliveRequest: _allows_lease_use,
-    pb.LeaseTimeToLiveRequest: _allows_lease_time_to_live,
+    pb.RangeRequest: _check_range,
+    pb.WatchRequest: _check_watch,
+    pb.WatchCreateRequest: _check_watch_create,
+    pb.LeaseKeepAliveRequest: _ENTRY_RULES["use_lease"],
+    pb.LeaseTimeToLiveRequest: _check_lease_time_to_live,
     # Listing leases needs read permission for the keys of all leases, which is too slow
     # to check here. The lease service checks it in batches instead.
-    pb.LeaseLeasesRequest: lambda _permissions, _request, _leases: True,
-    pb.AuthUserGetRequest: lambda _, request, leases: request.name == leases.user,
-    pb.AuthRoleGetRequest: lambda caller, request, _: request.role in caller.roles,
+    pb.LeaseLeasesRequest: _ENTRY_RULES["any_user"],
+    pb.AuthUserGetRequest: lambda _, request, leases: _root_unless(
+        request.name == leases.user
+    ),
+    pb.AuthRoleGetRequest: lambda caller, request, _: _root_unless(
+        request.role in caller.roles
+    ),
 }
 """The permission rule for each request type. Types without a rule require root."""

@@ -234,4 +234,4 @@ def _replace_status(failure: Failure) -> Failure:
 
 
 def _with_unknown_status(rejection: Rejection) -> RequestRejected:
-    return RequestRejected(Rejection(Status.UNKNOWN, rejection.text))
+    return RequestRejected(rejection._replace(status=Status.UNKNOWN))

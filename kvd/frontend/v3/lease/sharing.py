@@ -10,13 +10,13 @@ from typing import Final, NamedTuple
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from kvd.store.mvcc.accounts import V3Identity
+from kvd.store.mvcc.accounts import V3Identity, describe_v3_user
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.rpc_errors import (
-    PERMISSION_DENIED,
     Rejection,
     RequestRejected,
     Status,
+    denial,
 )
 
 SLOTS_MAX: Final = 10_000
@@ -148,7 +148,8 @@ class SharedLeases:
         if caller is not None and self._has_other_owner(lease_id, caller.user):
             user = accounts.users.get(caller.user)
             if user is None or not accounts.effective_permissions(user).is_root:
-                raise RequestRejected(PERMISSION_DENIED)
+                reason = f"{describe_v3_user(caller.user)} does not own the lease"
+                raise RequestRejected(denial(reason))
 
     def _is_full(self, slot: _Slot) -> bool:
         known = self._grants.get(slot)
