@@ -53,16 +53,16 @@ def request(cluster, member, method, path, auth=None):
 
 
 @pytest.mark.parametrize(
-    ("enable_v2", "has_v3_auth", "root"),
+    ("enable_v2", "has_v3_auth", "roots"),
     [
-        (True, False, V2_ROOT),
-        (True, True, V2_ROOT),
-        (False, False, V2_ROOT),
-        (False, True, V3_ROOT),
+        (True, False, [V2_ROOT]),
+        (True, True, [V2_ROOT, V3_ROOT]),
+        (False, False, [V2_ROOT]),
+        (False, True, [V3_ROOT]),
     ],
 )
-def test_all_administrative_routes_accept_the_same_root(
-    cluster, enable_v2, has_v3_auth, root
+def test_all_administrative_routes_accept_the_same_roots(
+    cluster, enable_v2, has_v3_auth, roots
 ):
     member = cluster.follower()
     enable_v2_auth(cluster)
@@ -72,7 +72,7 @@ def test_all_administrative_routes_accept_the_same_root(
     for route in ROOT_ROUTES:
         for auth in (None, V2_ROOT, V3_ROOT):
             status, _ = request(cluster, member, *route, auth)
-            assert (status in {401, 403}) == (auth != root), (route, auth, status)
+            assert (status in {401, 403}) == (auth not in roots), (route, auth, status)
 
 
 def test_retired_v2_root_has_no_effect_on_the_ui_the_membership_or_metrics(cluster):
@@ -102,8 +102,7 @@ def test_turning_off_v2_keeps_administration_behind_v2_authentication(cluster):
     assert 'kvd_authentication{api="v2"} 1' in metrics
 
 
-@pytest.mark.parametrize("auth", [None, V2_ROOT])
-def test_v3_applications_need_no_v2_password_without_the_v2_api(cluster, auth):
+def test_turning_off_v2_keeps_the_v3_keys_behind_v2_authentication(cluster):
     member = cluster.follower()
     enable_v2_auth(cluster)
     cluster.reconfigure(member, enable_v2=False)
@@ -113,7 +112,9 @@ def test_v3_applications_need_no_v2_password_without_the_v2_api(cluster, auth):
         "lock/lock": {"name": b"lock", "lease": 7},
         "election/campaign": {"name": b"election", "lease": 7},
     }.items():
-        cluster.result_of(cluster.v3_client(member, auth=auth).call(method, message))
+        with pytest.raises(PermissionDenied):
+            cluster.result_of(cluster.v3_client(member).call(method, message))
+        cluster.result_of(cluster.v3_client(member, auth=V2_ROOT).call(method, message))
 
 
 @pytest.mark.parametrize("enable_v2", [False, True])

@@ -64,8 +64,16 @@ def test_audit_log_distinguishes_authenticated_users_from_unverified_user_names(
     request_as(
         port, "PUT", "/v2/auth/users/bob", "cat", {"user": "bob", "password": "pw"}
     )
-    put = "PUT /v2/keys"
-    assert lines.take() == [
+    put, records = "PUT /v2/keys", lines.take()
+    directory = 'or for the prefix "{}/" if that is a directory'.format
+    assert [record.pop("reason") for record in records[1:-1]] == [
+        "log in with a valid user name and password, or a client certificate",
+        'the v2 role "guest" needs write permission for the key "/a/x", '
+        + directory("/a/x"),
+        f'the v2 user "ann" needs read permission for the key "/b", {directory("/b")}',
+        'the v2 user "ann" needs the root role',
+    ]
+    assert records == [
         line(put, user="ann", key="/a/x", index=1),
         line(put, "refused", key="/a/x", status="401", name="ann"),
         line(put, "refused", key="/a/x", status="401"),

@@ -76,16 +76,20 @@ def test_logins_denials_and_user_changes_are_audited_without_passwords(audited):
     audited.fetch("kv/txn", {"success": [{"request_put": put("x")}]})
     audited.fetch("kv/range", {"key": base64("x")})
     audited.fetch("watch", {"create_request": {"key": base64("x")}})
-    denied = {"key": "x", "status": "PERMISSION_DENIED"}
+    audited.fetch("kv/txn", {"success": [{"request_range": {"key": base64("x")}}]})
+    needs = 'the user "ann" needs {} permission for the key "x"'.format
+    to_read = {"status": "PERMISSION_DENIED", "reason": needs("read")}
+    to_write = {"status": "PERMISSION_DENIED", "reason": needs("write")}
     sign_in = "Auth/Authenticate"
     assert audited.lines.take() == [
         audit_line(sign_in, "refused", name="ann", status="INVALID_ARGUMENT"),
         audit_line(sign_in, name="ann"),
         audit_line("KV/Put", user="ann", key="w", revision=2),
-        audit_line("KV/Put", "refused", "ann", **denied),
-        audit_line("KV/Txn", "refused", "ann", keys=["x"], status="PERMISSION_DENIED"),
-        audit_line("KV/Range", "refused", "ann", **denied),
-        audit_line("Watch/Watch", "refused", "ann", **denied),
+        audit_line("KV/Put", "refused", "ann", key="x", **to_write),
+        audit_line("KV/Txn", "refused", "ann", keys=["x"], **to_write),
+        audit_line("KV/Range", "refused", "ann", key="x", **to_read),
+        audit_line("Watch/Watch", "refused", "ann", key="x", **to_read),
+        audit_line("KV/Txn", "refused", "ann", keys=["x"], **to_read),
     ]
     assert "'s" not in audited.lines.text
 

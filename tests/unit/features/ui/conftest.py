@@ -72,6 +72,6 @@ def users(page):
     }.items():
         do(user_add=AuthUserAddRequest(name=user, hashedPassword=HASH))
         do(user_grant_role=AuthUserGrantRoleRequest(user=user, role=role))
-    do(auth_enable=AuthEnableRequest())
     page.put_now("/v2", "1")
+    do(auth_enable=AuthEnableRequest())
     return page

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from kvd.features.audit.v2 import Audit
+from kvd.store.protobuf.messages import Permission
 from kvd.store.v2.accounts import PutUser
 from kvd.store.v2.auth_codec import SetAuthEnabled
 from tests.support.audit_lines import AuditLines
@@ -33,8 +34,6 @@ def test_web_ui_opens_on_v2_or_v3_depending_on_which_store_has_keys(
 
 def test_web_ui_opens_on_v3_for_a_v3_user(users):
     assert users.api("me", **as_user("bob"))["default_api"] == "v3"
-    assert users.api("me")["default_api"] == "v2"  # the only keys that a guest may read
-    users.delete_now("/v2")
     assert users.api("me")["default_api"] == "v3"  # which asks the guest to sign in
 
 
@@ -123,6 +122,21 @@ def test_v3_user_is_told_its_readable_ranges(users):
 
     assert ranges("bob") == [["a", "a\0"], ["b/2", "b/x/2"]]
     assert (ranges("cat"), ranges("dan")) == ([["", None]], [])
+
+
+def test_v3_user_is_told_the_v2_patterns_of_its_grants(users):
+    accounts = users.v3.accounts
+    for keys in ((b"/a", b"/b"), (b"/b", b"/c"), (b"/one", b""), (b"/web/", b"/web0")):
+        accounts.put_permission("some", keys, Permission.READ)
+    bob, cat = (users.api("me", **as_user(name)) for name in ("bob", "cat"))
+    assert bob["read"]["v2"] == ["/a*", "/b*", "/one", "/web/*"]
+    assert bob["v2_login"]
+    assert (cat["read"]["v2"], users.api("me")["read"]["v2"]) == (["/*"], [])
+
+
+def test_v3_keys_are_hidden_from_all_but_root_while_only_v2_has_users(guarded):
+    found = [guarded.api("me", **as_user(name)) for name in ("ann", "root")]
+    assert [me["read"]["v3"] for me in found] == [[], [["", None]]]
 
 
 def test_password_is_sent_only_to_the_apis_that_know_the_user(users):

@@ -236,8 +236,9 @@ def test_failed_proposal_or_malformed_query_returns_500(port):
     port.member.reject_requests(UnavailableReason.TIMED_OUT)
     internal = (500, "Internal Server Error")
     assert message(request_as(port, "DELETE", f"{USERS}/a")) == internal
+    assert message(request_as(port, "PUT", SWITCH)) == internal
     port.member.reject_requests(None)
-    client = port.connect().send(f"PUT {SWITCH} HTTP/1.1\r\nHost: k\r\n\r\n")
+    client = port.connect().send(f"DELETE {SWITCH} HTTP/1.1\r\nHost: k\r\n\r\n")
     port.member.fail_write(RequestError(210, "request too large"))
     assert message(*port.read(client.output)) == internal
     assert message(request_as(port, "GET", f"{USERS}?a=%zz")) == internal
@@ -276,13 +277,14 @@ def test_anonymous_normal_and_root_users_get_only_the_access_their_roles_grant(p
         ("", "GET", "/a", 401),
         ("", "PUT", "/open", 401),
         ("ann", "GET", "/a", 404),
+        ("ann", "GET", "/a?quorum=true", 404),
         ("ann", "GET", "/a/", 401),
         ("ann", "HEAD", "/open", 401),
         ("ann", "PUT", "/a/k", 201),
         ("ann", "PUT", "/a", 401),
         ("ann:wrong", "GET", "/a", 401),
         ("ann", "GET", "/a?recursive=true", 401),
-        ("ann", "GET", "/a?quorum=true", 200),
+        ("ann", "GET", "/a?quorum=true", 401),  # It has become a directory.
         ("ann", "GET", "/b?quorum=true", 401),
         ("root", "DELETE", "/a?recursive=true", 200),
     ):
@@ -441,14 +443,14 @@ def test_no_password_is_checked_while_auth_is_disabled(port):
 
 def test_request_completes_if_auth_is_disabled_during_its_password_check(port):
     enable_auth(port)
-    for user, status in (("ann", b"404"), ("ann:no", b"401")):
+    for user in ("ann", "ann:no"):
         name, _, password = user.partition(":")
         field = basic_auth_header(name, password or "pw")
         get = f"GET /v2/keys/zz?quorum=0 HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
         client = port.connect().send(get)
         apply_auth_change(port, SetAuthEnabled(False))
         port.settle()
-        assert client.output.split()[1] == status
+        assert client.output.split()[1] == b"404"
         apply_auth_change(port, SetAuthEnabled(True))
 
 

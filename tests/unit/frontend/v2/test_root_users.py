@@ -1,12 +1,15 @@
-"""While only v3 authentication is enabled, only v3 root users may write through v2."""
+"""While only v3 authentication is enabled, the v3 users govern the v2 API."""
 
 import json
 
 import pytest
 
 from kvd.net.http.exchange import ClientIdentity
+from kvd.store.membership.feature_level import V2_ACCESS_RULE
 from kvd.store.mvcc.accounts import User
+from kvd.store.protobuf.messages import Permission
 from kvd.store.v2.accounts import PutUser
+from kvd.store.v2.commands import V2Identity
 from tests.support.client_port import Port
 from tests.unit.frontend.v2.accounts import (
     HASH,
@@ -17,7 +20,13 @@ from tests.unit.frontend.v2.accounts import (
 )
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
-WRITES = [
+CLOSED = [
+    ("GET", "/v2/keys"),
+    ("HEAD", "/v2/keys/a"),
+    ("GET", "/v2/keys/a?quorum=false"),
+    ("GET", "/v2/keys/a?quorum=true"),
+    ("GET", "/v2/keys/a?wait=true"),
+    ("GET", "/v2/auth/users"),
     ("PUT", "/v2/keys/a?value=1"),
     ("POST", "/v2/keys/a?value=1"),
     ("DELETE", "/v2/keys/a"),
@@ -44,14 +53,13 @@ def v3_auth_port(port):
     return port
 
 
-@pytest.mark.parametrize(("method", "target"), WRITES)
+@pytest.mark.parametrize(("method", "target"), CLOSED)
 @pytest.mark.parametrize("user", ["", "ann", "eve", "root:wrong"])
-def test_v2_writes_require_the_v3_root_user_when_only_v3_auth_is_enabled(
+def test_v2_requests_need_a_v3_permission_when_only_v3_auth_is_enabled(
     v3_auth_port, method, target, user
 ):
     rejected = request_as(v3_auth_port, method, target, user)
     assert rejected.status == 401
-    assert b"only v3 root users can write through the v2 API" in rejected.body
     assert not (
         v3_auth_port.v2.index
         or v3_auth_port.auth.index
@@ -59,9 +67,37 @@ def test_v2_writes_require_the_v3_root_user_when_only_v3_auth_is_enabled(
     )
 
 
-def test_v2_reads_need_no_credentials_with_only_v3_auth(v3_auth_port):
-    for target in ("/v2/keys", "/v2/keys?quorum=true", "/v2/members", "/v2/auth/users"):
+def test_member_list_and_auth_status_stay_public(v3_auth_port):
+    for target in ("/v2/members", "/v2/auth/enable"):
         assert request_as(v3_auth_port, "GET", target).status == 200
+
+
+@pytest.mark.parametrize(
+    ("method", "target", "status"),
+    [
+        ("PUT", "/a/k?value=new", 200),
+        ("DELETE", "/a/k", 200),
+        ("PUT", "/a/k?refresh=true&ttl=9", 200),
+        ("PUT", "/a/k?value=new&prevIndex=99", 412),
+        ("PUT", "/a/k?value=new&prevValue=guess", 401),
+        ("GET", "/a/k", 401),
+    ],
+)
+def test_user_who_may_only_write_learns_no_value(v3_auth_port, method, target, status):
+    accounts = v3_auth_port.v3.accounts
+    accounts.put_role("web")
+    accounts.put_permission("web", (b"/a/", b"/a0"), Permission.WRITE)
+    request_as(v3_auth_port, "PUT", "/v2/keys/a/k?value=secret", "root")
+    response = request_as(v3_auth_port, method, f"/v2/keys{target}", "ann")
+    assert response.status == status
+    assert b"secret" not in response.body
+
+
+def test_only_root_writes_while_older_members_cannot_name_a_v3_user(v3_auth_port):
+    v3_auth_port.v2.set_feature_level(V2_ACCESS_RULE - 1)
+    log_identity = v3_auth_port.site.authorization.log_identity
+    root, ann = (V2Identity(name, 1, is_v3=True) for name in ("root", "ann"))
+    assert (log_identity(root), log_identity(ann)) == (None, ann)
 
 
 def test_v3_root_may_write_v2_keys_and_members(v3_auth_port):
@@ -96,8 +132,9 @@ def test_v3_root_can_authenticate_by_certificate(v3_auth_port):
         assert request_as(v3_auth_port, "PUT", "/v2/keys/a?value=1").status == status
 
 
-def test_in_flight_write_by_v3_root_is_denied_once_v2_auth_is_enabled(v3_auth_port):
-    """The write is applied as a guest's, because v3 root has no v2 permissions."""
+def test_in_flight_write_by_v3_root_must_be_resent_once_v2_auth_is_enabled(
+    v3_auth_port,
+):
     client = v3_auth_port.connect().send(
         "PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: k\r\n"
         f"{basic_auth_header('root')}\r\n\r\n"
@@ -107,15 +144,7 @@ def test_in_flight_write_by_v3_root_is_denied_once_v2_auth_is_enabled(v3_auth_po
     enable_auth(v3_auth_port)
     v3_auth_port.settle()
     (response,) = v3_auth_port.read(client.output)
-    assert response.status == 401
-    assert json.loads(response.body)["errorCode"] == 110
-
-
-def test_root_password_comes_from_v2_accounts_once_v2_auth_is_enabled(port):
-    enable_auth(port)
-    assert port.site.roots.password_hash("root") == HASH
-    assert port.site.roots.password_hash("ann") == ""
-    assert port.site.roots.password_hash("eve") == ""
+    assert json.loads(response.body)["errorCode"] == 300
 
 
 @pytest.mark.parametrize("path", ["/v2/keys", "/v2/members", "/v2/auth/users", "/new"])

@@ -362,7 +362,7 @@ def test_requests_are_checked_against_a_users_permissions_and_root_may_do_anythi
         guarded.put(key + b"%d" % lease, lease=lease)
     guarded.become("ann")
     rejection = guarded.v3.check_permission(guarded.by, request_)
-    assert rejection is (None if allowed else rpc_errors.PERMISSION_DENIED)
+    assert rejection == (None if allowed else rpc_errors.PERMISSION_DENIED)
     guarded.become("root")
     assert guarded.v3.check_permission(guarded.by, request_) is None
 
@@ -419,7 +419,7 @@ def test_permissions_are_checked_when_the_raft_entry_is_applied(guarded):
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
     guarded.submit(user_revoke_role=revoke)
     guarded.by = ann
-    assert guarded.put(b"/w/1") is rpc_errors.PERMISSION_DENIED
+    assert guarded.put(b"/w/1") == rpc_errors.PERMISSION_DENIED
 
 
 def test_password_change_or_user_recreation_invalidates_credentials(guarded):
@@ -433,23 +433,12 @@ def test_password_change_or_user_recreation_invalidates_credentials(guarded):
     guarded.by = root
     guarded.submit(user_delete=pb.AuthUserDeleteRequest(name="ann"))
     guarded.by = ann
-    assert guarded.put(b"/w/1") is rpc_errors.PERMISSION_DENIED
+    assert guarded.put(b"/w/1") == rpc_errors.PERMISSION_DENIED
     assert guarded.compact(1) is rpc_errors.USER_NOT_FOUND
     guarded.by = root
     guarded.add_user("ann", "web")
     guarded.by = ann
     assert guarded.put(b"/w/1") is rpc_errors.AUTH_OLD_REVISION
-
-
-@pytest.mark.source_only("patches compiled code")
-def test_permissions_stay_correct_after_eviction_from_the_permission_cache(
-    guarded, monkeypatch
-):
-    monkeypatch.setattr(accounts, "_CACHED_PERMISSIONS_MAX", 1)
-    for name in ("ann", "bob", "ann"):
-        guarded.become(name)
-        found = guarded.v3.check_permission(guarded.by, put(key=b"/w/1"))
-        assert (found is None) == (name == "ann")
 
 
 def test_permission_check_for_listing_all_leases_runs_in_small_steps(guarded):

@@ -5,6 +5,7 @@ from itertools import combinations, product
 import pytest
 
 from kvd.base.sorted_map import SortedMap
+from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import contains
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.permissions import (
@@ -12,10 +13,10 @@ from kvd.store.mvcc.permissions import (
     KeyRanges,
     LeaseAccessChecker,
     UserPermissions,
-    is_request_allowed,
+    find_missing_permission,
 )
 from kvd.store.protobuf import messages as pb
-from tests.unit.store.mvcc.accounts_helpers import READ, Guarded
+from tests.unit.store.mvcc.accounts_helpers import READ, WRITE, Guarded
 
 KEYS = [b"a", b"b", b"c", b"d"]
 RANGES = list(combinations([*KEYS, None], 2))
@@ -78,7 +79,6 @@ def test_request_needs_permission_for_every_key_that_it_reads_or_writes(requeste
     requests = list(requests_on(requested))
     for readable, writable in product(RANGES, repeat=2):
         permissions = UserPermissions(
-            "ann",
             (),
             is_root=False,
             read=KeyRanges([readable]),
@@ -87,7 +87,7 @@ def test_request_needs_permission_for_every_key_that_it_reads_or_writes(requeste
         for request, read, written in requests:
             expected = read <= keys_in(readable) and written <= keys_in(writable)
             leases = LeaseAccessChecker({7: lease}, "ann", 1)
-            is_allowed = is_request_allowed(permissions, request, leases)
+            is_allowed = find_missing_permission(permissions, request, leases) is None
             assert is_allowed == expected, (request, readable, writable)
 
 
@@ -102,6 +102,31 @@ def test_watch_from_the_empty_key_needs_permission_from_the_first_key(
     store.become("ann")
     request = pb.WatchCreateRequest(key=b"", range_end=b"\0")
     assert (store.v3.check_permission(store.by, request) is None) == is_permitted
+
+
+@pytest.mark.parametrize(
+    ("request_", "needs"),
+    [
+        (pb.PutRequest(key=b"k"), 'write permission for the key "k"'),
+        (pb.PutRequest(key=b"w", prev_kv=True), 'read permission for the key "w"'),
+        (pb.RangeRequest(key=b"a/", range_end=b"a0"), 'the prefix "a/"'),
+        (pb.RangeRequest(key=b"a", range_end=b"c"), 'the keys from "a" up to "c"'),
+        (pb.RangeRequest(key=b"a", range_end=b"\0"), 'all keys from "a"'),
+        (pb.RangeRequest(key=b'\xff\n"'), r'the key "\\xff\n\""'),
+        (pb.RangeRequest(key=b"k" * 300), f'the key "{"k" * 256}"...'),
+        (pb.DefragmentRequest(), "the root role"),
+    ],
+)
+def test_denial_names_the_user_the_keys_and_the_missing_permission(request_, needs):
+    store = Guarded()
+    store.add_role("writer", (b"w", b"", WRITE))
+    store.add_user("ann", "writer")
+    store.enable()
+    store.become("ann")
+    denial = store.v3.check_permission(store.by, request_)
+    assert denial.reason.startswith('the user "ann" needs ')
+    assert denial.reason.endswith(needs)
+    assert {denial} == {rpc_errors.PERMISSION_DENIED}
 
 
 def test_request_may_use_exactly_the_allowed_number_of_range_lookups():

@@ -508,19 +508,30 @@ def test_watcher_is_canceled_when_its_user_loses_permission(cluster):
     outlet, stream = open_watch(cluster)
     stream.on_request(watch(cluster, b"/w/1"))
     stream.on_request(watch(cluster, b"/w/2"))
+    cluster.become("root")
+    revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
+    cluster.v3.accounts.apply_change("user_revoke_role", revoke)
+    cluster.put(b"/w/1")
+    cluster.v3.publish()
+    (ended,) = outlet.responses[2:]
+    assert (ended.watch_id, ended.canceled, len(ended.events)) == (0, True, 0)
+    assert ended.cancel_reason.endswith("permission denied")
+
+
+def test_password_change_ends_the_whole_watch_stream_so_that_its_client_logs_in(
+    cluster,
+):
+    cluster.become("ann")
+    outlet, stream = open_watch(cluster)
+    for _ in range(2):
+        stream.on_request(watch(cluster, b"/w/1"))
     change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
     cluster.v3.accounts.apply_change("user_change_password", change)
     cluster.become("root")
     cluster.put(b"/w/1")
     cluster.v3.publish()
-    assert len(outlet.responses[2].events) == 1, "a new password keeps the watch open"
-    revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
-    cluster.v3.accounts.apply_change("user_revoke_role", revoke)
-    cluster.put(b"/w/1")
-    cluster.v3.publish()
-    (ended,) = outlet.responses[3:]
-    assert (ended.watch_id, ended.canceled, len(ended.events)) == (0, True, 0)
-    assert ended.cancel_reason.endswith("permission denied")
+    assert [response.created for response in outlet.responses] == [True, True]
+    assert [end.status for end in outlet.ends] == [rpc_errors.Status.UNAVAILABLE]
 
 
 def grant_to_web(key, end=b"", kind=READ):

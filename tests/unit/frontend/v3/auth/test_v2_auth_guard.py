@@ -1,4 +1,4 @@
-"""While only v2 authentication is enabled, only v2 root users may write through v3."""
+"""While only v2 authentication is enabled, only v2 root users may use the v3 API."""
 
 from base64 import b64encode
 from types import SimpleNamespace
@@ -8,10 +8,9 @@ import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
-from kvd.config import Config
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3.auth.v2_auth_guard import V2_ROOT_REQUIRED, V2AuthGuard
-from kvd.frontend.v3.calls import READ_ONLY_TRAITS, Caller, Rpc, join_chunks
+from kvd.frontend.v3.calls import Caller, Rpc, join_chunks
 from kvd.frontend.v3.failures import translate_error
 from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 from kvd.store.protobuf import messages as pb
@@ -23,6 +22,14 @@ pytestmark = pytest.mark.source_only("uses a fake node")
 ROOT = b"Basic " + b64encode(b"root:pw")
 PUT = "/etcdserverpb.KV/Put"
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
+PUBLIC = (
+    "/MemberList",
+    "/Status",
+    "/AuthStatus",
+    "/Check",
+    "Health/List",
+    "Health/Watch",
+)
 AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 
 
@@ -60,11 +67,11 @@ def is_denied(response):
     )
 
 
-def test_only_v2_root_may_write_while_only_v2_auth_is_enabled():
+def test_only_v2_root_may_use_v3_while_only_v2_auth_is_enabled():
     guarded = GuardedMethods()
     for path in METHODS.keys() - {AUTHENTICATE}:
-        changes = not METHODS[path].traits & READ_ONLY_TRAITS
-        assert is_denied(guarded.fetch(path)) == (changes or path == SNAPSHOT)
+        is_public = path.endswith(PUBLIC)
+        assert is_denied(guarded.fetch(path)) != is_public, path
         assert guarded.fetch(path, authorization=ROOT) == path.encode()
         assert guarded.fetch(path, token=ROOT) == path.encode()
     assert V2_ROOT_REQUIRED.status == Status.PERMISSION_DENIED
@@ -76,28 +83,11 @@ def test_any_client_may_list_alarms():
     assert is_denied(GuardedMethods().fetch(alarm, pb.AlarmRequest(action="ACTIVATE")))
 
 
-def test_membership_changes_need_v2_root_even_with_v3_auth():
-    guarded = GuardedMethods(v3=True)
-    for path, method in METHODS.items():
-        is_shared = "members" in method.traits
-        assert is_denied(guarded.fetch(path, token=b"abc.7")) == is_shared
-
-
-@pytest.mark.parametrize("v3", [False, True])
-def test_v3_requests_are_not_restricted_to_v2_root_while_v2_auth_is_disabled(v3):
-    guarded = GuardedMethods(v2=False, v3=v3)
+@pytest.mark.parametrize(("v2", "v3"), [(False, False), (False, True), (True, True)])
+def test_v3_requests_need_no_v2_root_unless_only_v2_auth_is_enabled(v2, v3):
+    guarded = GuardedMethods(v2=v2, v3=v3)
     for path in METHODS:
         assert guarded.fetch(path) == path.encode()
-
-
-def test_lease_keep_alive_does_not_require_the_v2_root_user():
-    """
-    If clients could not keep their leases alive, the attached keys would be deleted.
-    """
-    path = "/etcdserverpb.Lease/LeaseKeepAlive"
-    rpc = Rpc(path, open_=lambda *_: None)
-    users = V2AuthGuard(SimpleNamespace(config=Config()), None, None)
-    assert users.wrap_rpcs(GuardedMethods().rpcs | {path: rpc})[path] is rpc
 
 
 def test_v2_root_can_authenticate_and_use_the_token():

@@ -422,7 +422,7 @@ def test_listing_a_leases_keys_requires_read_permission(service):
     service.grant(60, 7)
     service.rejection = rpc_errors.PERMISSION_DENIED
     requested = LeaseTimeToLiveRequest(ID=7, keys=True)
-    assert service.call("LeaseTimeToLive", requested) is rpc_errors.PERMISSION_DENIED
+    assert service.call("LeaseTimeToLive", requested) == rpc_errors.PERMISSION_DENIED
 
 
 def test_listing_leases_requires_read_permission_for_all_their_keys(service):
@@ -434,7 +434,7 @@ def test_listing_leases_requires_read_permission_for_all_their_keys(service):
     service.caller.principal = ANN
     service.machine.check_lease_list_permission = check_leases
     request = LeaseLeasesRequest()
-    assert service.call("LeaseLeases", request) is rpc_errors.PERMISSION_DENIED
+    assert service.call("LeaseLeases", request) == rpc_errors.PERMISSION_DENIED
 
 
 def test_large_lease_list_is_chunked(service):
