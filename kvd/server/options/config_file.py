@@ -18,59 +18,12 @@ import yaml
 
 from kvd.config.setting import FILE_BYTES_MAX, Setting, quote_for_log
 from kvd.errors import ConfigError
+from kvd.server.options.names import SECTIONS
 
 _DEPTH_MAX: Final = 8
 _NULL: Final = "tag:yaml.org,2002:null"
 _EMPTY_VALUES: Final = frozenset({"", "false", "[]", "{}"})
 _DIGITS_MAX: Final = 19
-
-_DISCOVERY_KEYS: Final = (
-    "endpoints request-timeout dial-timeout keepalive-time keepalive-timeout"
-)
-_DISCOVERY_TLS: Final = "cert key cacert insecure-transport insecure-skip-tls-verify"
-_TLS_KEYS: Final = (
-    "cert-file",
-    "key-file",
-    "client-cert-file",
-    "client-key-file",
-    "client-cert-auth",
-    "trusted-ca-file",
-    "auto-tls",
-    "ca-file",
-)
-# Maps the nested sections of etcd's configuration file, and their keys, to option
-# names. The TLS sections also accept some names that etcd has only as flags, such as
-# client-crl-file, so that a security restriction in a file is never ignored.
-SECTIONS: Final = {
-    "client-transport-security": {
-        **{key: key for key in _TLS_KEYS},
-        "allowed-cn": "client-cert-allowed-cn",
-        "allowed-hostname": "client-cert-allowed-hostname",
-        "client-crl-file": "client-crl-file",
-        "client-cert-allowed-hostname": "client-cert-allowed-hostname",
-    },
-    "peer-transport-security": {
-        **{key: f"peer-{key}" for key in _TLS_KEYS},
-        "allowed-cn": "peer-cert-allowed-cn",
-        "allowed-hostname": "peer-cert-allowed-hostname",
-        "skip-client-san-verification": "peer-skip-client-san-verification",
-        "crl-file": "peer-crl-file",
-        "cert-allowed-cn": "peer-cert-allowed-cn",
-        "cert-allowed-hostname": "peer-cert-allowed-hostname",
-    },
-    "socket-options": {
-        "reuse-port": "socket-reuse-port",
-        "reuse-address": "socket-reuse-address",
-    },
-    "discovery-config": {"token": "discovery-token", "client": "discovery-client"},
-    "discovery-client": {
-        "secure": "discovery-secure",
-        "auth": "discovery-auth",
-        **{key: f"discovery-{key}" for key in _DISCOVERY_KEYS.split()},
-    },
-    "discovery-secure": {key: f"discovery-{key}" for key in _DISCOVERY_TLS.split()},
-    "discovery-auth": {"username": "discovery-user", "password": "discovery-password"},
-}
 
 
 class _YamlPosition(Protocol):

@@ -1,4 +1,4 @@
-"""Resolves the former names of etcd's options, and suggests names for typos."""
+"""Maps etcd's former and nested names to options, and suggests names for typos."""
 
 from __future__ import annotations
 
@@ -10,6 +10,54 @@ from kvd.server.options.unsupported_options import UNSUPPORTED_BY_NAME
 
 FILE_FLAGS: Final = ("config", "config-file")
 _EXPERIMENTAL: Final = "experimental-"
+
+_DISCOVERY_KEYS: Final = (
+    "endpoints request-timeout dial-timeout keepalive-time keepalive-timeout"
+)
+_DISCOVERY_TLS: Final = "cert key cacert insecure-transport insecure-skip-tls-verify"
+_TLS_KEYS: Final = (
+    "cert-file",
+    "key-file",
+    "client-cert-file",
+    "client-key-file",
+    "client-cert-auth",
+    "trusted-ca-file",
+    "auto-tls",
+    "ca-file",
+)
+# Maps the nested sections of etcd's configuration file, and their keys, to option
+# names. The TLS sections also accept some names that etcd has only as flags, such as
+# client-crl-file, so that a security restriction in a file is never ignored.
+SECTIONS: Final = {
+    "client-transport-security": {
+        **{key: key for key in _TLS_KEYS},
+        "allowed-cn": "client-cert-allowed-cn",
+        "allowed-hostname": "client-cert-allowed-hostname",
+        "client-crl-file": "client-crl-file",
+        "client-cert-allowed-hostname": "client-cert-allowed-hostname",
+    },
+    "peer-transport-security": {
+        **{key: f"peer-{key}" for key in _TLS_KEYS},
+        "allowed-cn": "peer-cert-allowed-cn",
+        "allowed-hostname": "peer-cert-allowed-hostname",
+        "skip-client-san-verification": "peer-skip-client-san-verification",
+        "crl-file": "peer-crl-file",
+        "cert-allowed-cn": "peer-cert-allowed-cn",
+        "cert-allowed-hostname": "peer-cert-allowed-hostname",
+    },
+    "socket-options": {
+        "reuse-port": "socket-reuse-port",
+        "reuse-address": "socket-reuse-address",
+    },
+    "discovery-config": {"token": "discovery-token", "client": "discovery-client"},
+    "discovery-client": {
+        "secure": "discovery-secure",
+        "auth": "discovery-auth",
+        **{key: f"discovery-{key}" for key in _DISCOVERY_KEYS.split()},
+    },
+    "discovery-secure": {key: f"discovery-{key}" for key in _DISCOVERY_TLS.split()},
+    "discovery-auth": {"username": "discovery-user", "password": "discovery-password"},
+}
 
 
 def current_option_name(name: str) -> str:
