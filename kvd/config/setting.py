@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Mapping
 
 import attrs
@@ -33,7 +34,7 @@ class Setting:
     :ivar number: the value in plain digits if it was an integer in a file, otherwise an
         empty string.
     :ivar is_default: True if the value came from a ``KVD_DEFAULT_*`` variable.
-    :ivar is_repeated: True if the file sets the option again, which is an error.
+    :ivar is_repeated: True if the file sets the option again, to another value.
     """
 
     text: str
@@ -85,3 +86,9 @@ def quote_for_log(text: str) -> str:
         text = text.replace(f"{credentials}@", "...@")
     cut = text if len(text) <= _LOGGED_CHARS_MAX else text[:_LOGGED_CHARS_MAX] + "..."
     return f'"{printable(cut)}"'
+
+
+def describe_character(character: str) -> str:
+    """Return a character's code point and name, such as ``U+00A0 (no-break space)``."""
+    unnamed = "tab" if character == "\t" else "no visible character"
+    return f"U+{ord(character):04X} ({unicodedata.name(character, unnamed).lower()})"

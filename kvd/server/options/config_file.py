@@ -10,25 +10,22 @@ also recorded in plain digits, because etcd's files use numbers where its flags 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from decimal import Decimal, InvalidOperation
-from typing import Final, Protocol
+from typing import Final
 
 import attrs
 import yaml
 
-from kvd.config.setting import FILE_BYTES_MAX, Setting, quote_for_log
+from kvd.base.gocompat.strings import printable
+from kvd.config.setting import Setting
 from kvd.errors import ConfigError
 from kvd.server.options.names import SECTIONS
+from kvd.server.options.yaml_document import NULL, lookalike_hint, read_document
 
-_DEPTH_MAX: Final = 8
-_NULL: Final = "tag:yaml.org,2002:null"
+_MERGE: Final = "tag:yaml.org,2002:merge"
 _EMPTY_VALUES: Final = frozenset({"", "false", "[]", "{}"})
 _DIGITS_MAX: Final = 19
-
-
-class _YamlPosition(Protocol):
-    line: int
-    column: int
 
 
 def parse_config_file(data: bytes, path: str) -> tuple[dict[str, Setting], list[str]]:
@@ -38,69 +35,73 @@ def parse_config_file(data: bytes, path: str) -> tuple[dict[str, Setting], list[
     :raises ConfigError: the file is not a valid YAML mapping. The message includes the
         path, line and column.
     """
-    if len(data) > FILE_BYTES_MAX:
-        raise ConfigError(
-            f"{path}: the configuration file is larger than {FILE_BYTES_MAX} bytes"
-        )
-    text = _decode_utf8(data, path)
-    try:
-        _check_depth_and_aliases(text, path)
-        root = yaml.compose(text, Loader=yaml.SafeLoader)
-    except yaml.reader.ReaderError as error:
-        location = _format_text_offset(text, error.position)
-        raise ConfigError(
-            f"{path}{location}: this character is not allowed in YAML"
-        ) from None
-    except yaml.MarkedYAMLError as error:
-        location = _format_yaml_position(error.problem_mark or error.context_mark)
-        reason = quote_for_log(error.problem or error.context or "syntax error")[1:-1]
-        if error.problem_mark and text.startswith("\t", error.problem_mark.index):
-            reason = "found a tab; replace it with spaces"
-        raise ConfigError(f"{path}{location}: not valid YAML: {reason}") from None
-    # PyYAML raises a plain ValueError for some input, such as an invalid code point.
-    except ValueError as error:
-        raise ConfigError(f"{path}: not valid YAML: {error}") from None
-    if root is None or root.tag == _NULL:
+    root = read_document(data, path)
+    if root is None:
         return {}, []
     if not isinstance(root, yaml.MappingNode):
         raise ConfigError(
             f"{path}:1:1: expected a YAML mapping with lines such as name: value"
+            + lookalike_hint(data, root.end_mark.line)
         )
-    options: dict[str, Setting] = {}
-    problems: list[str] = []
-    _read_options(root, path, "", options, problems)
-    return options, problems
+    reader = _OptionReader(data, path)
+    reader.read_mapping(root, section="")
+    return reader.options, reader.problems
 
 
-def _read_options(
-    root: yaml.MappingNode,
-    path: str,
-    section: str,
-    options: dict[str, Setting],
-    problems: list[str],
-) -> None:
-    names = SECTIONS.get(section, {})
-    for key, value in root.value:
-        where = f"{path}:{key.start_mark.line + 1}"
-        if not isinstance(key, yaml.ScalarNode):
-            problems.append(f"{where}: expected an option name")
-            continue
-        name = names.get(key.value, f"{section}: {key.value}") if section else key.value
-        if name in options:
-            first = options[name].where
-            problems.append(f"{where}: {name} is set twice, first at {first}")
-            options[name] = attrs.evolve(options[name], is_repeated=True)
-        elif value.tag == _NULL:
-            pass
-        elif name not in SECTIONS:
-            options[name] = _setting_from_node(value, where)
-        elif isinstance(value, yaml.MappingNode):
-            _read_options(value, path, name, options, problems)
-        else:
-            problems.append(
-                f"{where}: {name}: expected a mapping with lines such as cert-file: "
-                "path"
+@attrs.frozen
+class _OptionReader:
+    """Collects the options and the mistakes in a file's mappings."""
+
+    _data: bytes
+    _path: str
+    options: dict[str, Setting] = attrs.field(factory=dict)
+    problems: list[str] = attrs.field(factory=list)
+
+    def read_mapping(self, mapping: yaml.MappingNode, section: str) -> None:
+        for key, value in _pairs(mapping):
+            where = f"{self._path}:{key.start_mark.line + 1}"
+            if not isinstance(key, yaml.ScalarNode):
+                self.problems.append(f"{where}: expected an option name")
+                continue
+            name = key.value
+            if section:
+                name = SECTIONS[section].get(name, f"{section}: {name}")
+            if value.tag == NULL:
+                pass
+            elif name not in SECTIONS:
+                self._add(name, _setting_from_node(value, where))
+            elif isinstance(value, yaml.MappingNode):
+                self.read_mapping(value, name)
+            else:
+                self.problems.append(
+                    f"{where}: {name}: expected a mapping with lines such as "
+                    f"cert-file: path{lookalike_hint(self._data, value.end_mark.line)}"
+                )
+
+    def _add(self, name: str, given: Setting) -> None:
+        first = self.options.setdefault(name, given)
+        if first.text != given.text:
+            self.problems.append(
+                f"{given.where}: {printable(name)} is set twice, first at {first.where}"
             )
+            self.options[name] = attrs.evolve(first, is_repeated=True)
+
+
+def _pairs(mapping: yaml.MappingNode) -> Iterator[tuple[yaml.Node, yaml.Node]]:
+    """Yield a mapping's own pairs, and then the others that ``<<`` merges into it."""
+    names, merged = set(), []
+    for key, value in mapping.value:
+        sources = value.value if isinstance(value, yaml.SequenceNode) else [value]
+        are_mappings = all(isinstance(item, yaml.MappingNode) for item in sources)
+        if key.tag == _MERGE and are_mappings:
+            merged += sources
+        else:
+            names.add(str(key.value))
+            yield key, value
+    for source in merged:
+        inherited = [pair for pair in _pairs(source) if str(pair[0].value) not in names]
+        names.update(str(key.value) for key, _ in inherited)
+        yield from inherited
 
 
 def _setting_from_node(node: yaml.Node, where: str) -> Setting:
@@ -108,7 +109,7 @@ def _setting_from_node(node: yaml.Node, where: str) -> Setting:
         return Setting(str(node.value), where, number=_integer_digits(node))
     if isinstance(node, yaml.SequenceNode):
         items = [
-            _setting_from_node(item, where) for item in node.value if item.tag != _NULL
+            _setting_from_node(item, where) for item in node.value if item.tag != NULL
         ]
         return Setting(
             ",".join(item.text for item in items),
@@ -118,7 +119,7 @@ def _setting_from_node(node: yaml.Node, where: str) -> Setting:
     pairs = [
         (str(key.value), _setting_from_node(value, where).text)
         for key, value in node.value
-        if value.tag != _NULL
+        if value.tag != NULL
     ]
     text = ",".join(f"{key}={text}" for key, text in pairs if text not in _EMPTY_VALUES)
     return Setting(text, where, nested=True)
@@ -126,50 +127,10 @@ def _setting_from_node(node: yaml.Node, where: str) -> Setting:
 
 def _integer_digits(node: yaml.ScalarNode) -> str:
     """Return an unquoted YAML integer in plain digits, or "" for any other value."""
+    text = "" if node.style else node.value
     try:
-        number = Decimal(node.value if node.style is None else "")
-    except InvalidOperation:
+        number = Decimal(int(text, 16) if text.startswith("0x") else text)
+    except (InvalidOperation, ValueError):
         return ""
     whole = number.is_finite() and number.adjusted() < _DIGITS_MAX and number % 1 == 0
     return f"{number:.0f}" if whole else ""
-
-
-def _check_depth_and_aliases(text: str, path: str) -> None:
-    """Reject deep nesting and YAML aliases, which can make a small file expensive."""
-    depth = 0
-    for event in yaml.parse(text, Loader=yaml.SafeLoader):
-        reason = ""
-        if isinstance(event, yaml.AliasEvent):
-            reason = "aliases are not supported"
-        elif isinstance(event, yaml.CollectionStartEvent):
-            depth += 1
-            reason = "nested too deeply" if depth > _DEPTH_MAX else ""
-        elif isinstance(event, yaml.CollectionEndEvent):
-            depth -= 1
-        if reason:
-            raise ConfigError(
-                f"{path}{_format_yaml_position(event.start_mark)}: {reason}"
-            )
-
-
-def _decode_utf8(data: bytes, path: str) -> str:
-    try:
-        return data.decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        location = _format_text_offset(
-            data[: error.start].decode("utf-8-sig"), error.start
-        )
-        found = f"{data[error.start]:#04x}"
-        raise ConfigError(
-            f"{path}{location}: expected UTF-8, found byte {found}"
-        ) from None
-
-
-def _format_text_offset(text: str, position: int) -> str:
-    """Return ``:line:column``, counted from 1, for an offset in the text."""
-    lines = text[:position].split("\n")
-    return f":{len(lines)}:{len(lines[-1]) + 1}"
-
-
-def _format_yaml_position(mark: _YamlPosition | None) -> str:
-    return f":{mark.line + 1}:{mark.column + 1}" if mark else ""

@@ -76,8 +76,12 @@ def current_option_name(name: str) -> str:
     return plain if is_known else name
 
 
-def closest_option_name(name: str) -> str:
-    """Return the option that a misspelled name most resembles, or an empty string."""
+def closest_option_name(name: str, *, section: str = "") -> str:
+    """
+    Return the option that a misspelled name most resembles, or an empty string.
+
+    :param section: the section of the configuration file that contains the name.
+    """
     # Suggest only options that kvd supports.
-    names = [*BY_NAME, *OLD_NAMES, *FILE_FLAGS]
+    names = SECTIONS.get(section) or [*BY_NAME, *OLD_NAMES, *FILE_FLAGS]
     return next(iter(difflib.get_close_matches(name, names, n=1, cutoff=0.75)), "")

@@ -236,6 +236,14 @@ def _as_flag_value(kind: ValueType, given: Setting) -> str:
     return given.number if given.number and isinstance(kind, Integer) else given.text
 
 
+def without_editor_marks(environ: Mapping[str, str]) -> dict[str, str]:
+    """Drop the byte order mark and carriage returns of a Windows environment file."""
+    return {
+        variable.removeprefix("\ufeff"): text.removesuffix("\r")
+        for variable, text in environ.items()
+    }
+
+
 def config_file_path(
     flags: Sequence[tuple[str, str]],
     environ: Mapping[str, str],
@@ -254,6 +262,7 @@ def config_file_path(
 
 
 def _unknown_option_warning(name: str, given: Setting) -> str:
-    near = closest_option_name(name.replace("_", "-").lower())
+    section, _, key = name.replace("_", "-").lower().rpartition(": ")
+    near = closest_option_name(key, section=section)
     hint = f", did you mean {near}?" if near else ""
     return f"unknown option {quote_for_log(name)} is ignored{hint} ({given.where})"

@@ -40,6 +40,8 @@ def test_yaml_values_are_kept_as_text_without_type_conversion():
         ("1_000", "1000"),
         ("100.0", "100"),
         ("-1", "-1"),
+        ("0x200000000", "8589934592"),
+        ("0xg", ""),
         ("1.5", ""),
         ("'7'", ""),
         ("2h", ""),
@@ -112,22 +114,116 @@ def test_an_empty_file_sets_nothing(data):
     assert parse_config_file(data, "kvd.yml") == ({}, [])
 
 
-def test_a_byte_order_mark_is_skipped():
-    assert parse_config_file(b"\xef\xbb\xbfname: a", "kvd.yml")[0]["name"].text == "a"
+def values_in(data: bytes) -> dict[str, str]:
+    options, problems = parse_config_file(data, "kvd.yml")
+    assert problems == []
+    return {name: given.text for name, given in options.items()}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "name: é\ncors: [a, b]",
+        "name: é\t# this member\ncors:\t[a,\tb]\t\n",
+        '{\n\t"name": "é",\n\t"cors": [\n\t\t"a",\n\t\t"b"\n\t]\n}\n',
+        "---\nname: é\ncors:\n- a\n- b\n---\n",
+        "name: é\ncors: [a, b]\nname: é\n...\n",
+    ],
+    ids=["plain", "tabs", "JSON with tabs", "final dashes", "repeated line"],
+)
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize(
+    ("mark", "encoding"),
+    [("", "utf-8"), *(("\ufeff", name) for name in ("utf-8", "utf-16le", "utf-16be"))],
+)
+def test_file_means_the_same_however_it_was_saved(text, newline, mark, encoding):
+    data = (mark + text.replace("\n", newline)).encode(encoding)
+    assert values_in(data) == {"name": "é", "cors": "a,b"}
+
+
+def test_alias_repeats_a_section():
+    data = (
+        b"client-transport-security: &tls {cert-file: c}\npeer-transport-security: *tls"
+    )
+    assert values_in(data) == {"cert-file": "c", "peer-cert-file": "c"}
+
+
+def test_own_keys_and_earlier_mappings_win_in_a_merge():
+    assert values_in(
+        b"peer-transport-security:\n"
+        b"  <<: [{cert-file: a, key-file: a}, {key-file: b, <<: {ca-file: c}}]\n"
+        b"  cert-file: own\n"
+    ) == {"peer-cert-file": "own", "peer-key-file": "a", "peer-ca-file": "c"}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "a: &a [*a]",
+        "a: &a {<<: *a}",
+        f"a: &a {'x' * 30_000}\nb: [*a, *a]",
+        "0: &0 []\n"
+        + "".join(f"{n + 1}: &{n + 1} [{f'*{n}, ' * 500}]\n" for n in range(5)),
+    ],
+    ids=["list in itself", "merged into itself", "long text", "exponential"],
+)
+def test_aliases_cannot_make_a_small_file_expensive(text):
+    assert parse_error(text.encode()).endswith("aliases expand this value too much")
+
+
+@pytest.mark.parametrize(
+    ("text", "hint"),
+    [
+        ("a: 1\nb:\xa0hunter2\n\n# “c”\nc: 3\n", "2 contains U+00A0 (no-break space)"),
+        ("b:\xa0hunter2\nc: 3\n", "1 contains U+00A0 (no-break space)"),
+        ("b:\xa0hunter2\n", "1 contains U+00A0 (no-break space)"),
+        ("a: 1\nb\uff1ahunter2", "2 contains U+FF1A (fullwidth colon)"),
+        ("a:\n\tb: hunter2\n", "2 contains U+0009 (tab)"),
+    ],
+)
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_syntax_error_names_a_pasted_character_and_its_line(text, hint, encoding):
+    line = parse_error(text.encode(encoding))
+    assert line.endswith(f"; line {hint}")
+    assert "hunter2" not in line
+
+
+def test_section_that_a_pasted_character_turns_into_text_names_the_character():
+    data = "peer-transport-security:\n  cert-file:\xa0c\n".encode()
+    (line,) = parse_config_file(data, "kvd.yml")[1]
+    assert line.endswith("line 2 contains U+00A0 (no-break space)")
+
+
+def test_syntax_error_does_not_blame_letters_comments_or_valid_tabs():
+    assert "contains" not in parse_error("a:\t节点 # “x”\nb: c: d".encode())
 
 
 @pytest.mark.parametrize(
     ("data", "line"),
     [
-        (b"a: 1\nname: \xff", "kvd.yml:2:7: expected UTF-8, found byte 0xff"),
-        (b"a: 1\n\x01", "kvd.yml:2:1: this character is not allowed in YAML"),
+        (b"a: 1\nname: \xff", "kvd.yml:2:7: found byte 0xff; save the file as UTF-8"),
+        (
+            "\ufeff# 节点x".encode() + b"\xe9\nname: a",
+            "kvd.yml:1:6: found byte 0xe9; save the file as UTF-8",
+        ),
+        (
+            "é: 1\n\x1a".encode("utf-16"),
+            "kvd.yml:2:1: YAML does not allow U+001A (no visible character)",
+        ),
+        (
+            b"a: 1\n--- \nb: 2",
+            "kvd.yml:3:1: expected one YAML document; remove the line --- above",
+        ),
+        (
+            b"a: 1\n\x01",
+            "kvd.yml:2:1: YAML does not allow U+0001 (no visible character)",
+        ),
         (b"- a", "kvd.yml:1:1: expected a YAML mapping with lines such as name: value"),
         (
             b"text",
             "kvd.yml:1:1: expected a YAML mapping with lines such as name: value",
         ),
-        (b"a: &x 1\nb: *x", "kvd.yml:2:4: aliases are not supported"),
-        (b"[" * 60000, "kvd.yml:1:9: nested too deeply"),
+        (b"- " * 30000, "kvd.yml:1:17: nested too deeply"),
         (
             b"#" * (FILE_BYTES_MAX + 1),
             f"kvd.yml: the configuration file is larger than {FILE_BYTES_MAX} bytes",
@@ -142,10 +238,11 @@ def test_invalid_config_file_gives_a_single_error(data, line):
     ("data", "place"),
     [
         (b"name: 'a\n", "kvd.yml:2:1: not valid YAML: "),
-        (b"name: a\t# b", "kvd.yml:1:8: not valid YAML: found a tab; replace it"),
+        (b"[" * 60000, "kvd.yml:1:"),
+        (b"!%ed%a0%80 a", "kvd.yml"),
+        (b"a: *x", "kvd.yml:1:4: not valid YAML: "),
         (b"a: b: c", "kvd.yml:1:5: not valid YAML: "),
-        (b"a: 1\n--- \nb: 2", "kvd.yml:2:1: not valid YAML: "),
-        (b'a: "\\U00110000"', "kvd.yml: not valid YAML: "),
+        (b'a: "\\U00110000"', "kvd.yml:1:7: not valid YAML: "),
     ],
 )
 def test_yaml_syntax_error_includes_its_position(data, place):
@@ -165,6 +262,7 @@ def test_duplicate_and_invalid_keys_are_all_reported():
 @settings(max_examples=100, deadline=None)
 @given(
     strategies.binary(max_size=60)
+    | strategies.binary(max_size=20).map(b"\xff\xfe".__add__)
     | strategies.text(alphabet="ab:-[]{},&*!|>'\"%@#? \n\t\\", max_size=60).map(
         str.encode
     )

@@ -1,0 +1,135 @@
+"""
+Turns the bytes of a configuration file into YAML nodes, at a bounded cost.
+
+The parser is libyaml, of which etcd's is a port, so both accept the same tabs and
+encodings. It reports where it gave up, which is often after the mistake. Errors
+therefore also name any character near that place that only looks like YAML's syntax.
+"""
+
+from __future__ import annotations
+
+import unicodedata
+from json import detect_encoding
+from typing import Final, Protocol
+
+import yaml
+
+from kvd.base.gocompat.strings import printable
+from kvd.config.setting import FILE_BYTES_MAX, describe_character
+from kvd.errors import ConfigError
+
+NULL: Final = "tag:yaml.org,2002:null"
+_DEPTH_MAX: Final = 8
+
+
+class _Position(Protocol):
+    line: int
+    column: int
+
+
+def read_document(data: bytes, path: str) -> yaml.Node | None:
+    """
+    Return the root of the file's only document, or None if it is empty.
+
+    :raises ConfigError: the file is too large or not YAML. The message includes the
+        path, line and column.
+    """
+    if len(data) > FILE_BYTES_MAX:
+        raise ConfigError(
+            f"{path}: the configuration file is larger than {FILE_BYTES_MAX} bytes"
+        )
+    try:
+        _check_depth(data, path)
+        roots = [*yaml.compose_all(data, Loader=yaml.CSafeLoader)]
+    except yaml.reader.ReaderError as error:
+        raise ConfigError(path + _describe_unreadable(data, error.position)) from None
+    except yaml.MarkedYAMLError as error:
+        problem = f"not valid YAML: {printable(error.problem or 'syntax error')}"
+        mark = error.problem_mark
+        hint = lookalike_hint(data, mark.line) if mark else ""
+        raise ConfigError(f"{_locate(path, mark)}: {problem}{hint}") from None
+    # PyYAML lets this through for a tag with an invalid percent escape.
+    except UnicodeDecodeError as error:
+        raise ConfigError(f"{path}: not valid YAML: {error}") from None
+    roots = [root for root in roots if root.tag != NULL]
+    if len(roots) > 1:
+        raise ConfigError(
+            f"{_locate(path, roots[1].start_mark)}: expected one YAML document; remove "
+            "the line --- above"
+        )
+    if roots:
+        _check_expansion(roots[0], path)
+    return roots[0] if roots else None
+
+
+def lookalike_hint(data: bytes, last_line: int) -> str:
+    """
+    Name a character that may have caused a mistake in a line, or return "".
+
+    The line itself is not quoted, because it can contain a password.
+
+    :param last_line: counted from 0. The preceding line with content is searched too.
+    """
+    lines = data.decode(detect_encoding(data), "replace").splitlines()[: last_line + 1]
+    contents = [
+        (number, f" {line}".partition(" #")[0][1:])
+        for number, line in enumerate(lines, 1)
+    ]
+    for number, line in reversed(
+        [item for item in contents if item[1].strip(" ")][-2:]
+    ):
+        # A tab is valid everywhere except in the indentation.
+        suspects = line if line.lstrip(" ").startswith("\t") else line.replace("\t", "")
+        if found := next(filter(_is_lookalike, suspects), ""):
+            return f"; line {number} contains {describe_character(found)}"
+    return ""
+
+
+def _is_lookalike(character: str) -> bool:
+    """Return whether a character is invisible, or punctuation that YAML ignores."""
+    is_punctuation = unicodedata.category(character).startswith("P")
+    return not character.isprintable() or (is_punctuation and not character.isascii())
+
+
+def _describe_unreadable(data: bytes, offset: int) -> str:
+    """Return ``:line:column: problem`` for a byte that libyaml rejected."""
+    encoding = detect_encoding(data)
+    before = data[:offset].decode(encoding, "ignore")
+    try:
+        found = describe_character(data.decode(encoding)[len(before)])
+        problem = f"YAML does not allow {found}"
+    except UnicodeDecodeError as error:
+        before = error.object[: error.start].decode(encoding, "ignore")
+        problem = f"found byte {error.object[error.start]:#04x}; save the file as UTF-8"
+    lines = before.split("\n")
+    return f":{len(lines)}:{len(lines[-1]) + 1}: {problem}"
+
+
+def _check_depth(data: bytes, path: str) -> None:
+    """Reject deep nesting, on which the composer would overflow the C stack."""
+    depth = 0
+    for event in yaml.parse(data, Loader=yaml.CSafeLoader):
+        depth += isinstance(event, yaml.CollectionStartEvent)
+        depth -= isinstance(event, yaml.CollectionEndEvent)
+        if depth > _DEPTH_MAX:
+            raise ConfigError(f"{_locate(path, event.start_mark)}: nested too deeply")
+
+
+def _check_expansion(root: yaml.Node, path: str) -> None:
+    """Reject a file that would exceed the limits if its aliases were written out."""
+    size, pending = 0, [(root, 0)]
+    while pending:
+        node, depth = pending.pop()
+        size += len(node.value)
+        if size > FILE_BYTES_MAX or depth > _DEPTH_MAX:
+            raise ConfigError(
+                f"{_locate(path, node.start_mark)}: aliases expand this value too much"
+            )
+        if isinstance(node, yaml.SequenceNode):
+            pending += [(item, depth + 1) for item in node.value]
+        elif isinstance(node, yaml.MappingNode):
+            pending += [(item, depth + 1) for pair in node.value for item in pair]
+
+
+def _locate(path: str, mark: _Position | None) -> str:
+    return f"{path}:{mark.line + 1}:{mark.column + 1}" if mark else path
