@@ -21,6 +21,7 @@ from kvd.net.tls.certificate_names import (
 )
 
 REVOKED: Final = "it has been revoked"
+UNTRUSTED_CA: Final = "it is signed by an untrusted CA"
 _EXPIRED: Final = "it has expired"
 
 # Descriptions of OpenSSL's X509_V_ERR_* codes, for which Python has no public table.
@@ -30,9 +31,9 @@ _REASONS: Final = {
     9: "it is not yet valid",
     10: _EXPIRED,
     18: "it is self-signed",
-    19: "it is signed by an untrusted CA",
-    20: "it is signed by an untrusted CA",
-    21: "it is signed by an untrusted CA",
+    19: UNTRUSTED_CA,
+    20: UNTRUSTED_CA,
+    21: UNTRUSTED_CA,
     22: "its chain is too long",
     24: "it is signed by a certificate that is not a CA",
     25: "its chain exceeds the CA's path length constraint",
@@ -56,6 +57,7 @@ class VerifiedConnection(SSL.Connection):
         valid, or None for any.
     :param on_rejected: called with ``rejection`` during the handshake.
     :ivar issuer: the certificate that was accepted last, while verification runs.
+    :ivar authorities: the CAs of the verified chain, until the port takes them.
     :ivar leaf: the other side's certificate, once an outbound connection accepts it.
     :ivar rejection: why the other side's certificate was rejected, or "".
     """
@@ -73,6 +75,7 @@ class VerifiedConnection(SSL.Connection):
         self._host = host
         self._on_rejected = on_rejected
         self.issuer: x509.Certificate | None = None
+        self.authorities: list[x509.Certificate] = []
         self.leaf: x509.Certificate | None = None
         self.rejection = ""
         if host is not None:
@@ -162,9 +165,6 @@ def check_serial_numbers(
     """
     Check every certificate that a client has presented against the revocation lists.
 
-    etcd reads one list and ignores its issuer. So does kvd, unless a certificate's own
-    issuer has a list too.
-
     :raises CertificateNotAllowed: a certificate is revoked.
     """
     if not revoked or (leaf := connection.get_peer_certificate()) is None:
@@ -172,13 +172,26 @@ def check_serial_numbers(
     for presented in (leaf, *(connection.get_peer_cert_chain() or ())):
         try:
             certificate = presented.to_cryptography()
-            own = revoked.get(normalize_name(certificate.issuer))
+            is_revoked = is_listed(certificate, revoked)
         except PARSE_ERRORS:
             raise CertificateNotAllowed("a certificate cannot be parsed") from None
-        lists = revoked.values() if own is None else (own,)
-        if any(certificate.serial_number in listed for listed in lists):
+        if is_revoked:
             name = display_name(certificate)
             raise CertificateNotAllowed(f"certificate of {name}: {REVOKED}")
+
+
+def is_listed(
+    certificate: x509.Certificate, revoked: Mapping[NameKey, frozenset[int]]
+) -> bool:
+    """
+    Return whether the revocation lists cover a certificate that a client presents.
+
+    etcd reads one list and ignores its issuer. So does kvd, unless a certificate's own
+    issuer has a list too.
+    """
+    own = revoked.get(normalize_name(certificate.issuer))
+    lists = revoked.values() if own is None else (own,)
+    return any(certificate.serial_number in listed for listed in lists)
 
 
 def error_text(error: BaseException) -> str:

@@ -108,6 +108,71 @@ def test_certificate_rotation_and_revocation_do_not_disrupt_other_clients(
     until(lambda: any(revoked in server.log() for server in servers), revoked)
 
 
+WATCH = b"GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: kvd\r\n\r\n"
+HTTP2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
+WEBSOCKET = (
+    b"GET /v3/watch HTTP/1.1\r\nHost: kvd\r\nConnection: Upgrade\r\n"
+    b"Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
+    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+)
+
+
+def open_streams(server, context, stack):
+    """Open an HTTP/1 watch, an HTTP/2 connection and a WebSocket."""
+    streams = []
+    for request, start in (
+        (WATCH, b"HTTP/1.1 200"),
+        (HTTP2, b"\0\0"),
+        (WEBSOCKET, b"HTTP/1.1 101"),
+    ):
+        plain = socket.create_connection(
+            (HOST, secure_port(server)), WAIT_TIMEOUT_SECONDS
+        )
+        stream = stack.enter_context(context.wrap_socket(plain, server_hostname=HOST))
+        stream.sendall(request)
+        assert stream.recv(4096).startswith(start)
+        stream.setblocking(False)
+        streams.append(stream)
+    return streams
+
+
+def is_closed(stream):
+    try:
+        while stream.recv(4096):
+            pass
+    except ssl.SSLWantReadError:
+        return False
+    except OSError:
+        pass
+    return True
+
+
+def test_open_connections_end_after_a_revocation_or_a_new_ca(files, members, tmp_path):
+    servers = members(2)
+    with contextlib.ExitStack() as stack:
+        anna, bert = (
+            open_streams(servers[0], files.context(name), stack)
+            for name in ("anna", "bert")
+        )
+        files.make("--renew", "--revoke", "bert")
+        until(lambda: all(map(is_closed, bert)), "bert's connections are closed")
+        assert not any(map(is_closed, anna))
+        assert not any("closed an open peer" in server.log() for server in servers)
+
+        new = CertificateDirectory(tmp_path / "new")
+        for file in new.path.iterdir():
+            file.replace(files.path / file.name)
+        until(lambda: all(map(is_closed, anna)), "anna's connections are closed")
+    until(
+        lambda: any("closed an open peer" in server.log() for server in servers),
+        "the peer connections are closed",
+    )
+    until(
+        lambda: servers[0].fetch("/v2/keys/a", "PUT", "value=1")[0] in {200, 201},
+        "the members have reconnected with their new certificates",
+    )
+
+
 @pytest.mark.parametrize(
     "make", [Implementation.KVD, Implementation.ETCD], ids=lambda make: make.value
 )

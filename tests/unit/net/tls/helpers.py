@@ -171,3 +171,17 @@ class TlsSession:
     def end(self):
         self.wire.end()
         return self
+
+
+def resume_next(client_port, tls_session):
+    """Make a port's later connections offer the session of an earlier one."""
+    session = tls_session.wire.ends[1][0].getHandle().get_session()
+    assert session is not None
+    original = client_port.outbound_connection
+
+    def resuming(host):
+        connection = original(host)
+        connection.set_session(session)
+        return connection
+
+    client_port.outbound_connection = resuming

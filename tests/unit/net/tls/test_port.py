@@ -40,6 +40,7 @@ from tests.unit.net.tls.helpers import (
     FakeEndpoint,
     TlsSession,
     Wire,
+    resume_next,
 )
 
 CA_ONLY = TlsSettings(trusted_ca_file="ca.pem")
@@ -465,20 +466,6 @@ def test_invalid_reloaded_certificate_keeps_the_old_one_in_use(certificates):
     ):
         server_port.load()
     assert TlsSession(server_port, client_port).output
-
-
-def resume_next(client_port, tls_session):
-    """Make a port's later connections offer the session of an earlier one."""
-    session = tls_session.wire.ends[1][0].getHandle().get_session()
-    assert session is not None
-    original = client_port.outbound_connection
-
-    def resuming(host):
-        connection = original(host)
-        connection.set_session(session)
-        return connection
-
-    client_port.outbound_connection = resuming
 
 
 @pytest.mark.parametrize("version", ["TLS1.2", "TLS1.3"])
