@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Final
 
 from twisted.internet.task import deferLater
@@ -45,9 +46,10 @@ async def warn_of_differing_peer_urls(components: Components) -> None:
             _log.warn(
                 "initial-advertise-peer-urls is {configured}, but the cluster lists "
                 "this member at {recorded}, which its peers dial; if the option is "
-                "right, run kvctl member update {member_id:x} {configured}; otherwise "
+                "right, run kvctl member update {member_id:x} {argument}; otherwise "
                 "correct it and listen-peer-urls, and restart this member",
                 configured=",".join(configured),
+                argument=shlex.quote(",".join(configured)),
                 recorded=",".join(checked),
                 member_id=node.member_id,
             )

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import ast
 import io
 import os
 import re
+import shlex
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
@@ -28,6 +30,9 @@ _V2_ERROR_OF_ETCDCTL = re.compile(
     r"Error:  (\d+): (.*?) \(((?s:.*))\) \[\d+\]$", re.MULTILINE
 )
 _V2_ERROR_OF_KVCTL = re.compile(r"Error: .* \(code \d+\)$", re.MULTILINE)
+_CURL_OF_ETCDCTL = re.compile(
+    r'^(cURL Command: curl -X \w+) (\S+)(?: -d (".*"))?$', re.MULTILINE
+)
 _DEBUG_LINES = (
     "cURL Command: ",
     "Cluster-Endpoints: ",
@@ -64,8 +69,17 @@ def etcdctl(
         timeout=COMMAND_SECONDS,
         check=False,
     )
-    err = _STTY.sub("", _text(done.stderr))
+    err = _CURL_OF_ETCDCTL.sub(_safe_curl_line, _STTY.sub("", _text(done.stderr)))
     return _result(done.returncode, _text(done.stdout), err)
+
+
+def _safe_curl_line(found: re.Match[str]) -> str:
+    """Rewrite a line of ``--debug`` as kvctl does: for a shell, without passwords."""
+    command, url, quoted = found.groups()
+    data = ["-d", ast.literal_eval(quoted)] if quoted else []
+    if data and '"password":' in data[1]:
+        data = []
+    return f"{command} {shlex.join([url, *data])}"
 
 
 def kvctl(

@@ -28,7 +28,8 @@ def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
     if not is_wanted or not _count_keys(context, cluster, key):
         return ""
     api = _other_api_version(context)
-    command = shlex.join([context.path[-1] if api == "2" else "get", key])
+    arguments = ["--", key] if key.startswith("-") else [key]
+    command = shlex.join([context.path[-1] if api == "2" else "get", *arguments])
     return f"this key exists in the v{api} API: kvctl --api {api} {command}"
 
 

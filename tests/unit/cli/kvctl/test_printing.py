@@ -83,3 +83,8 @@ def test_json_on_a_terminal_is_escaped_and_still_valid(output):
 def test_error_that_quotes_a_value_is_escaped(output):
     error = {"errorCode": 101, "message": "Compare failed", "cause": NAME}
     assert ESCAPED in output("--api 2 --no-sync rm a", Terminal(), error, 412)
+
+
+def test_hint_for_a_key_with_a_leading_dash_can_be_pasted(output):
+    both = {"header": {}, "node": {"key": "/-a b"}}
+    assert output("get -- -a$b", Terminal(), both).endswith(" get -- '-a$b'\n")

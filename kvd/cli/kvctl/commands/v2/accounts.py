@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -251,7 +252,7 @@ def validate_permission_path(path: str) -> str:
     given = path.encode("utf-8", "surrogateescape")
     clean = strings.clean_path(given)
     if clean != given:
-        shown = clean.decode("utf-8", "surrogateescape")
+        shown = shlex.quote(clean.decode("utf-8", "surrogateescape"))
         raise CommandError(f"the path is not in canonical form; use --path={shown}")
     return path
 

@@ -1,5 +1,7 @@
 """Tests for the requests and output of ``kvctl member``."""
 
+import subprocess
+
 import pytest
 
 from kvd.cli.kvctl.commands.member import new_member_environment
@@ -111,11 +113,29 @@ def test_member_add_prints_an_initial_cluster_with_every_member_and_peer_url():
         Member("b2", "", ("http://b:1",)),
         Member("c3", "", ("http://c:1",)),
     ]
-    assert new_member_environment('t"o', listed[1], listed) == [
-        'ETCD_NAME="t\\"o"',
-        'ETCD_INITIAL_CLUSTER="one=http://a:1,one=http://a:2,t\\"o=http://b:1,c3=http://c:1"',
+    assert new_member_environment("two", listed[1], listed, with_peer_urls=True) == [
+        'ETCD_NAME="two"',
+        'ETCD_INITIAL_CLUSTER="one=http://a:1,one=http://a:2,two=http://b:1,c3=http://c:1"',
+        'ETCD_INITIAL_ADVERTISE_PEER_URLS="http://b:1"',
         'ETCD_INITIAL_CLUSTER_STATE="existing"',
     ]
+
+
+@pytest.mark.parametrize(
+    "name", ["$(echo X)", "`echo X`", "$HOME", "a\\", "'\"", "é b"]
+)
+def test_shell_reads_the_names_in_the_printed_environment_unchanged(name):
+    listed = [Member("a1", name, ("http://a:1",)), Member("b2")]
+    lines = new_member_environment(name, listed[1], listed)
+    script = "\n".join([*lines, 'printf %s "$ETCD_NAME $ETCD_INITIAL_CLUSTER"'])
+    shown = subprocess.check_output(["sh", "-c", script], text=True)
+    assert shown == f"{name} {name}=http://a:1"
+
+
+@pytest.mark.parametrize("name", ["b,c", "b=c", "''"])
+def test_member_add_rejects_a_name_under_which_no_member_starts(name):
+    result = run(f"member add {name} http://b:1")
+    assert (result.status, result.sent) == (1, [])
 
 
 def test_member_add_prints_startup_environment():

@@ -40,15 +40,22 @@ def test_request_past_its_deadline_is_not_sent_but_appears_in_debug_output():
     ("body", "shown"),
     [
         (None, ""),
-        (b"", ' -d ""'),
-        (b"value=a+b&ttl=5", ' -d "value=a+b&ttl=5"'),
-        (b'{"a":"\xc3\xa9\xff"}', ' -d "{\\"a\\":\\"é\\xff\\"}"'),
+        (b"", " -d ''"),
+        (b"value=a+b&ttl=5", " -d 'value=a+b&ttl=5'"),
+        (b'{"a":"$(id) `id`"}', """ -d '{"a":"$(id) `id`"}'"""),
+        (b'{"user":"ann","password":"sesame"}', ""),
     ],
 )
 def test_debug_output_shows_the_request_as_a_curl_command(body, shown):
     request = ClientRequest("PUT", "/v2/keys/a", body)
     line = f"cURL Command: curl -X PUT http://m1:1/v2/keys/a{shown}"
     assert curl_command(parse_endpoint("http://m1:1/"), request) == line
+
+
+def test_debug_output_quotes_a_url_that_a_shell_would_split():
+    request = ClientRequest("GET", "/v2/keys/$a;b?c&d")
+    line = curl_command(parse_endpoint("http://m1:1"), request)
+    assert line.endswith(" 'http://m1:1/v2/keys/$a;b?c&d'")
 
 
 def test_debug_output_omits_login_password():

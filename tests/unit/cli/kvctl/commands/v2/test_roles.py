@@ -1,6 +1,7 @@
 """Tests for the requests and output of ``kvctl role``."""
 
 import json
+import shlex
 
 import pytest
 
@@ -123,7 +124,7 @@ def test_rejected_role_change_prints_error(responses):
 def test_non_canonical_permission_path_is_rejected(path, right):
     with pytest.raises(CommandError) as failed:
         validate_permission_path(path)
-    assert str(failed.value) == f"the path is not in canonical form; use --path={right}"
+    assert shlex.split(str(failed.value))[-1] == f"--path={right}"
     assert validate_permission_path(right) == right
 
 
