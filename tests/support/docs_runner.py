@@ -75,6 +75,12 @@ class DocsRunner:
             "KVD_BCRYPT_COST": "4",
         }
         self.terminal = Terminal(directory, self.environment, self._log(), self.shell())
+        # kvctl rejects two variables that disagree, but a reader has not set this one.
+        self.terminal.type(
+            "kvctl() { local named=${ETCDCTL_ENDPOINTS-}; [[ ${KVCTL_ENDPOINTS-} && "
+            f"$named == {self.environment['ETCDCTL_ENDPOINTS']} ]] && named=; "
+            'ETCDCTL_ENDPOINTS=$named command kvctl "$@"; }'
+        )
 
     def shell(self) -> list[str]:
         """Return the command that starts the shell for documented commands."""

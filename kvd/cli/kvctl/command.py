@@ -13,6 +13,7 @@ from contextlib import ExitStack
 from copy import copy
 from functools import cached_property
 from importlib import import_module
+from itertools import takewhile
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, TypeVar
 
 import click
@@ -20,7 +21,7 @@ from click.core import ParameterSource
 
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.errors import BAD_ARGUMENTS, CommandError
-from kvd.cli.kvctl.flags import GLOBAL_OPTIONS, translate_go_flags
+from kvd.cli.kvctl.flags import CLUSTER_FLAGS, GLOBAL_OPTIONS, translate_go_flags
 from kvd.cli.kvctl.streams import Streams, read_credentials
 
 if TYPE_CHECKING:
@@ -44,6 +45,7 @@ class ParsedCommand(NamedTuple):
     :ivar given: the options that are on the command line.
     :ivar variables: the environment variable of each option that was read from one.
     :ivar warnings: what to report before the command runs.
+    :ivar is_etcdctl: True if the program was started under the name ``etcdctl``.
     """
 
     handler: CommandHandler
@@ -55,6 +57,7 @@ class ParsedCommand(NamedTuple):
     given: frozenset[str] = frozenset()
     variables: Mapping[str, str] = {}
     warnings: tuple[str, ...] = ()
+    is_etcdctl: bool = False
 
 
 class HelpRequested(Exception):
@@ -105,10 +108,30 @@ class _BaseCommand(click.Command):
             runs_program=any(param.type is click.UNPROCESSED for param in self.params),
             has_trailing=self.has_trailing,
         )
+        self._reject_contradictions(ctx, words)
         rest = super().parse_args(ctx, words)
         for option in disabled:
             ctx.set_parameter_source(option.name, ParameterSource.COMMANDLINE)
         return rest
+
+    def _reject_contradictions(self, ctx: click.Context, words: Sequence[str]) -> None:
+        """
+        Reject a second cluster, or a second value of one of the command's own options.
+
+        click would keep only the last. That suits the other global options, for which
+        a shell alias may supply defaults.
+        """
+        own = {param.opts[0] for param in self.params if not param.multiple}
+        chosen: dict[str, str] = ctx.meta.setdefault("chosen", {})
+        for word in takewhile("--".__ne__, words):
+            name, _, value = word.partition("=")
+            is_cluster = name.lstrip("-") in CLUSTER_FLAGS
+            if is_cluster or (ctx.parent and name in own):
+                first = chosen.setdefault("--endpoints" if is_cluster else name, word)
+                if first.partition("=")[2] != value:
+                    advice = ", with commas between several URLs" if is_cluster else ""
+                    problem = f"{first.partition('=')[0]} and {name} disagree"
+                    raise click.UsageError(f"{problem}; give only one{advice}", ctx)
 
     def load_handler(self) -> CommandHandler:
         """Return the command's handler, importing its module if necessary."""
@@ -245,6 +268,7 @@ class Context:
         self.handler, self.path, self.args = parsed.handler, parsed.path, parsed.args
         self._values = parsed.values
         self.uses_default_api = parsed.uses_default_api
+        self.is_etcdctl = parsed.is_etcdctl
         self.trailing = parsed.trailing
         self.variables = parsed.variables
         self.streams = streams

@@ -1,36 +1,52 @@
 """
-Applies etcdctl's environment variables, and warns where etcdctl would act differently.
+Applies etcdctl's environment variables, and reports where etcdctl would differ.
 
-A flag or variable of etcdctl either means the same in kvctl, or is reported. click
-reports the unknown flags.
+A flag outranks a variable. Variables have no order among themselves, because nothing
+says which of two is the forgotten one. If they disagree, the command fails.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import product
 from typing import Final
 
 import click
 
 from kvd.cli.kvctl.command import ParsedCommand
-from kvd.cli.kvctl.flags import GLOBAL_OPTIONS
+from kvd.cli.kvctl.flags import CLUSTER_FLAGS, GLOBAL_OPTIONS
 
 _PREFIXES: Final = ("KVCTL_", "ETCDCTL_")
-_SHARED: Final = "ENDPOINTS DISCOVERY_SRV DISCOVERY_SRV_NAME INSECURE_DISCOVERY"
+_SHARED: Final = (
+    "ENDPOINTS DISCOVERY_SRV DISCOVERY_SRV_NAME INSECURE_DISCOVERY "
+    "CACERT CERT KEY USER PASSWORD"
+)
 _V2_NAMES: Final = "ENDPOINT PEERS CA_FILE CERT_FILE KEY_FILE USERNAME"
-_V3_NAMES: Final = "CACERT CERT KEY USER PASSWORD"
 _V3_ONLY: Final = "WRITE_OUT COMMAND_TIMEOUT DIAL_TIMEOUT DEBUG"
 _VARIABLES: Final = {
-    "2": f"{_SHARED} {_V2_NAMES} {_V3_NAMES}".split(),
-    "3": f"{_SHARED} {_V3_NAMES} {_V3_ONLY} {_V2_NAMES}".split(),
+    "2": f"{_SHARED} {_V2_NAMES}".split(),
+    "3": f"{_SHARED} {_V2_NAMES} {_V3_ONLY}".split(),
 }
-"""The variables of each API version, in order of precedence. Each names its flag."""
+"""The variables of each API version. Each names its flag."""
 _OPTIONS: Final = {name: option for option in GLOBAL_OPTIONS for name in option.opts}
-_ENDPOINT_FLAGS: Final = frozenset({"endpoints", "endpoint", "peers"})
+_HELP_COMMANDS: Final = frozenset({"help", "completion"})
+_WATCH_VARIABLES: Final = ("ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END")
+_MISSPELLING_SIMILARITY: Final = 0.85
 
 
 def _flag_name(variable: str) -> str:
     return f"--{variable.lower().replace('_', '-')}"
+
+
+def _setting(flag: str) -> str:
+    """Return one name for all the flags that set the same thing."""
+    return "endpoints" if flag in CLUSTER_FLAGS else flag
+
+
+def _disagreement(first: str, second: str, flag: str) -> click.UsageError:
+    # The values may be passwords, so the message omits them.
+    problem = f"{first} and {second} disagree"
+    return click.UsageError(f"{problem}; unset one of them, or pass --{flag}")
 
 
 def apply_environment(
@@ -39,55 +55,80 @@ def apply_environment(
     """
     Take the global options that are not on the command line from the environment.
 
-    :raises click.UsageError: if a variable is invalid.
+    :raises click.UsageError: if a variable is invalid, or contradicts another.
     """
+    if parsed.path[1] in _HELP_COMMANDS:
+        return parsed
+    apis = {environ.get(f"{prefix}API") for prefix in _PREFIXES} - {None, ""}
+    if len(apis) > 1 and "api" not in parsed.given:
+        raise _disagreement("KVCTL_API", "ETCDCTL_API", "api")
     values, variables = {**parsed.values}, {}
-    settled = {flag for flag in parsed.given if values[flag] != ""}
+    settled = {_setting(flag) for flag in parsed.given if values[flag] != ""}
     if ":" in str(values["username"]):
         settled.add("password")
-    for prefix in _PREFIXES:
-        for name in _VARIABLES[str(values["api"])]:
-            option, text = _OPTIONS[_flag_name(name)], environ.get(prefix + name)
-            flag = option.opts[0].lstrip("-")
-            synonyms = _ENDPOINT_FLAGS if flag in _ENDPOINT_FLAGS else {flag}
-            if not text or settled & synonyms:
-                continue
-            try:
-                values[flag] = option.type.convert(text, None, None)
-            except click.BadParameter as error:
-                raise click.UsageError(f"{prefix}{name}: {error.message}") from None
-            variables[flag] = prefix + name
-            settled.add(flag)
-    # With this variable, the words that kvctl takes as keys are etcdctl's command.
-    is_watch = values["api"] == "3" and parsed.path[1] == "watch"
-    if is_watch and environ.get("ETCDCTL_WATCH_KEY"):
-        raise click.UsageError("unset ETCDCTL_WATCH_KEY, and give KEY as an argument")
+    for prefix, name in product(_PREFIXES, _VARIABLES[str(values["api"])]):
+        option, variable = _OPTIONS[_flag_name(name)], prefix + name
+        flag = option.opts[0].lstrip("-")
+        if not environ.get(variable) or _setting(flag) in settled:
+            continue
+        try:
+            value = option.type.convert(environ[variable], None, None)
+        except click.BadParameter as error:
+            raise click.UsageError(f"{variable}: {error.message}") from None
+        for other, source in variables.items():
+            if _setting(other) == _setting(flag) and values[other] != value:
+                raise _disagreement(source, variable, _setting(flag))
+        values[flag], variables[flag] = value, variable
+    if "password" in parsed.given and values["password"] and not values["username"]:
+        raise click.UsageError("--password needs --user")
     return parsed._replace(values=values, variables=variables)
 
 
 def find_differences(
     parsed: ParsedCommand, argv: Sequence[str], environ: Mapping[str, str]
 ) -> Iterator[str]:
-    """Yield a warning for each part of an invocation that etcdctl reads differently."""
+    """
+    Yield a warning for each part of an invocation that etcdctl reads differently.
+
+    :raises click.UsageError: if that part may have been meant to choose the cluster or
+        the keys.
+    """
     api, name = str(parsed.values["api"]), parsed.path[1]
+    has_cluster = any(parsed.values[flag] for flag in CLUSTER_FLAGS)
+    may_miss_cluster = not has_cluster and name not in _HELP_COMMANDS
     for variable in sorted(environ):
         is_known = variable.partition("_")[2] in {"API", *_VARIABLES[api]}
-        if variable.startswith(_PREFIXES) and environ[variable] and not is_known:
-            yield f"ignoring {variable}, which kvctl --api {api} does not support"
+        if not variable.startswith(_PREFIXES) or not environ[variable] or is_known:
+            continue
+        if (api, name) == ("3", "watch") and variable in _WATCH_VARIABLES:
+            raise click.UsageError(f"unset {variable}, and give the keys as arguments")
+        if may_miss_cluster and _resembles_endpoints(variable):
+            raise click.UsageError(
+                f"{variable} is unknown; set KVCTL_ENDPOINTS instead"
+            )
+        yield f"ignoring {variable}, which kvctl --api {api} does not support"
     if api == "2":
         return
-    command = parsed.args[1:] if name == "lock" else parsed.trailing
-    flags = [word.partition("=")[0] for word in argv]
-    own, passed = flags[: len(argv) - len(command)], flags[len(argv) - len(command) :]
-    if own.count("--endpoints") > 1:
-        yield "only the last --endpoints is used; separate several URLs with commas"
     if name == "member" and parsed.values["output"] != "simple":
         source = parsed.variables.get("output", "--write-out")
         yield f"ignoring {source}, which kvctl member does not support"
+    command = parsed.args[1:] if name == "lock" else parsed.trailing
+    if "--" in argv[: len(argv) - len(command)]:
+        return
     # etcdctl takes its flags, and the first "--", even from the command of a lock.
-    taken = {"--", "--ttl", *map(_flag_name, f"{_SHARED} {_V3_NAMES}".split())}
-    if "--" not in own and (found := [flag for flag in passed if flag in taken]):
-        yield (
-            f"{found[0]} is passed to {command[0]}; put kvctl's own options, and then "
-            f"--, before {command[0]}"
-        )
+    taken = {"--", "--ttl", *map(_flag_name, _SHARED.split())}
+    passed = (word.partition("=")[0] for word in command)
+    if found := [flag for flag in passed if flag in taken]:
+        advice = f"put kvctl's own options, and then --, before {command[0]}"
+        if may_miss_cluster and any(it.lstrip("-") in CLUSTER_FLAGS for it in found):
+            raise click.UsageError(
+                f"only {command[0]} would get the endpoints; {advice}"
+            )
+        yield f"{found[0]} is passed to {command[0]}; {advice}"
+
+
+def _resembles_endpoints(variable: str) -> bool:
+    from difflib import SequenceMatcher  # noqa: PLC0415 -- rarely needed
+
+    name = variable.partition("_")[2].upper()
+    return SequenceMatcher(a=name, b="ENDPOINTS").ratio() >= _MISSPELLING_SIMILARITY

@@ -39,6 +39,27 @@ def integer(text: str) -> int:
     raise click.BadParameter(f"{text!r} is not a 64-bit integer.")
 
 
+def natural(text: str) -> int:
+    """Like :func:`integer`, but reject a negative number."""
+    if (value := integer(text)) < 0:
+        raise click.BadParameter("it must not be negative.")
+    return value
+
+
+def positive(text: str) -> int:
+    """Like :func:`integer`, for an option that 0 would silently turn off."""
+    if (value := integer(text)) < 1:
+        raise click.BadParameter("it must be at least 1.")
+    return value
+
+
+def nonempty(given: str) -> str:
+    """Reject an empty value, such as an unset variable, that would mean "no option"."""
+    if not given:
+        raise click.BadParameter("it is empty; give a value, or omit the option.")
+    return given
+
+
 def lease_id(text: str) -> int:
     """Parse a lease ID, which is a signed 64-bit integer in hexadecimal."""
     with suppress(ValueError):
@@ -77,6 +98,22 @@ def ttl(text: str) -> int:
     return seconds
 
 
+def optional_ttl(text: str) -> int:
+    """Like :func:`ttl`, but also accept 0."""
+    if (seconds := whole_seconds(text)) < 0:
+        raise click.BadParameter("the TTL must not be negative.")
+    return seconds
+
+
+# click would show the names of these functions in the help.
+_METAVARS: Final[dict[object, str]] = {
+    natural: "INTEGER",
+    positive: "INTEGER",
+    nonempty: "TEXT",
+    optional_ttl: "TTL",
+}
+
+
 def flag(names: str, help: str) -> click.Option:
     """Declare a boolean option. See :func:`option`."""
     return click.Option(names.split(), is_flag=True, help=help)
@@ -99,6 +136,7 @@ def option(
     """
     return click.Option(
         names.split(),
+        metavar=_METAVARS.get(type),
         help=f"{help} May be repeated." if multiple else help,
         type=type,
         default=default,
@@ -112,16 +150,23 @@ def argument(name: str, type: object = str, *, required: bool = True) -> click.A
     return click.Argument([name], type=type, required=required)
 
 
+CLUSTER_FLAGS: Final = frozenset({"endpoints", "endpoint", "peers", "discovery-srv"})
+"""The global options that choose the cluster. Only one of them can take effect."""
 GLOBAL_OPTIONS: Final = (
     option(
         "--endpoints",
         "Comma-separated client URLs of the members. The default is "
         "http://127.0.0.1:2379,http://127.0.0.1:4001.",
+        nonempty,
     ),
-    option("--endpoint", "Like --endpoints, as in etcdctl 2."),
-    option("--peers -C", "Like --endpoints, as in etcdctl 2."),
+    option("--endpoint", "Like --endpoints, as in etcdctl 2.", nonempty),
+    option("--peers -C", "Like --endpoints, as in etcdctl 2.", nonempty),
     flag("--no-sync", "Use only the given endpoints, not the members' client URLs."),
-    option("--discovery-srv -D -d", "Find the endpoints in this domain's SRV records."),
+    option(
+        "--discovery-srv -D -d",
+        "Find the endpoints in this domain's SRV records.",
+        nonempty,
+    ),
     option("--discovery-srv-name", "Suffix of the names of those SRV records."),
     flag("--insecure-discovery", "Also use SRV records of endpoints without TLS."),
     option("--ca-file --cacert", "CA certificates that verify the servers.", PATH),

@@ -25,6 +25,7 @@ from tests.support.servers import (
     single_member,
     start_all,
 )
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 PROGRAMS = {
     "etcdctl": ["etcdctl"],
@@ -344,5 +345,4 @@ def test_commands_on_the_client_library_work_over_a_unix_socket(server, tmp_path
 )
 def test_wrong_scheme_or_port_is_explained(server, scheme, port, hint):
     url = f"{scheme}://127.0.0.1:{getattr(server.location, port)}"
-    done = run(PROGRAMS["kvctl"], server, "--api", "3", "--endpoints", url, "get", "a")
-    assert hint in done.stderr.decode()
+    assert hint in run_kvctl(*LONG_TIMEOUTS, "--endpoints", url, "get", "a").err

@@ -76,7 +76,13 @@ def result(status, out, err):
 def kvctl(member, *words, stdin=""):
     environ = environment(member)
     return result(
-        *run_kvctl(*LONG_TIMEOUTS, *words, stdin=stdin.encode(), environ=environ)
+        *run_kvctl(
+            *LONG_TIMEOUTS,
+            *words,
+            stdin=stdin.encode(),
+            environ=environ,
+            is_etcdctl=True,
+        )
     )
 
 

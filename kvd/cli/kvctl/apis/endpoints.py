@@ -101,7 +101,7 @@ def build_settings(context: Context) -> TransportSettings:
 
 def configured_endpoints(context: Context) -> list[Endpoint]:
     """
-    Return the endpoints from DNS SRV records, or else from flags and the environment.
+    Return the endpoints that the flags or the environment name, or DNS SRV records.
 
     :raises CommandError: if an endpoint is malformed or the DNS lookup fails.
     """
@@ -156,7 +156,7 @@ def _discover_endpoints(context: Context) -> list[str]:
             context.warn(f'ignoring discovered insecure endpoint "{url}"')
         else:
             urls.append(url)
-    if not urls and not _endpoints_setting(context):
+    if not urls:
         raise CommandError(
             f"the SRV records of {domain} name no endpoint with TLS",
             hint="pass --insecure-discovery to use the others",

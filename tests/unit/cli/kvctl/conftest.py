@@ -17,10 +17,15 @@ class CommandResult(NamedTuple):
     err: str
 
 
-def run_kvctl(*words: str, stdin: bytes = b"", environ: dict[str, str] | None = None):
+def run_kvctl(
+    *words: str,
+    stdin: bytes = b"",
+    environ: dict[str, str] | None = None,
+    is_etcdctl: bool = False,
+):
     """Run a kvctl command line, and return its exit status and output."""
     streams = Streams(io.BytesIO(stdin), io.StringIO(), io.StringIO())
-    status = program.run(words, environ or {}, streams)
+    status = program.run(words, environ or {}, streams, is_etcdctl=is_etcdctl)
     return CommandResult(status, streams.out.getvalue(), streams.err.getvalue())
 
 

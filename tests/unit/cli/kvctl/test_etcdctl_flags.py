@@ -9,6 +9,7 @@ the requests or the output. ``tests/conformance`` compares the two programs them
 from __future__ import annotations
 
 import json
+import shlex
 from contextlib import nullcontext
 from functools import partial
 from types import SimpleNamespace
@@ -191,10 +192,15 @@ def trace(monkeypatch):
             f"{'http' if domain == 'plain' else 'https'}://{service or 'm'}.{domain}:1"
         ]
 
-    def run(line, stdin=b"", **variables):
+    def run(line, stdin=b"", is_etcdctl=False, **variables):
         sent.clear()
-        environ = {f"ETCDCTL_{name}": text for name, text in variables.items()}
-        status, out, err = run_kvctl(*line.split(), stdin=stdin, environ=environ)
+        environ = {
+            name if name.startswith("KVCTL_") else f"ETCDCTL_{name}": text
+            for name, text in variables.items()
+        }
+        status, out, err = run_kvctl(
+            *shlex.split(line), stdin=stdin, environ=environ, is_etcdctl=is_etcdctl
+        )
         return "\n".join([*sent, f"status: {status}", f"out: {out}", f"err: {err}"])
 
     monkeypatch.setattr(BlockingTransport, "send", send)
@@ -248,8 +254,17 @@ def test_global_flag_and_its_variable_take_effect_or_are_reported(
 @pytest.mark.parametrize(
     ("line", "variables", "expected"),
     [
-        ("get a", {"USER": "u:3", "USERNAME": "u:2"}, "auth=('u', '3')"),
-        ("--api 2 get a", {"USER": "u:3", "USERNAME": "u:2"}, "auth=('u', '2')"),
+        ("get a", {"USER": "u:3", "USERNAME": "u:3"}, "auth=('u', '3')"),
+        ("get a", {"ENDPOINTS": "m", "KVCTL_PEERS": "m"}, "to http://m:"),
+        ("get a --endpoints m", {"ENDPOINTS": "n", "KVCTL_ENDPOINTS": "o"}, "//m:"),
+        ("get a --endpoints m", {"DISCOVERY_SRV": "d"}, "to http://m:"),
+        ("get a -d d", {"ENDPOINTS": "n"}, "to https://m.d:"),
+        ("--api 3 get a", {"API": "2", "KVCTL_API": "3"}, "/v3/kv/range"),
+        ("--endpoints m get a --endpoints m", {}, "to http://m:"),
+        ("get a --timeout 1s --timeout 7s", {}, "dial_seconds=7"),
+        ("help", {"ENDPOINTS": "n", "KVCTL_ENDPOINTS": "o"}, "status: 0"),
+        ("get a", {"END_POINTS": "n", "ENDPOINTS": "m"}, "to http://m:"),
+        ("--api 2 rm ../members/1", {}, "DELETE /v2/keys/members/1 "),
         ("get a", {"USER": "u:v", "PASSWORD": "p"}, "auth=('u:v', 'p')"),
         ("get a --user u:v", {"PASSWORD": "p"}, "auth=('u', 'v')"),
         ("--api 2 -D d get a", {"DISCOVERY_SRV_NAME": "blue"}, "https://blue.d:1"),
@@ -261,9 +276,12 @@ def test_global_flag_and_its_variable_take_effect_or_are_reported(
         ("get a", {"COMMAND_TIMEOUT": "9"}, "Error: ETCDCTL_COMMAND_TIMEOUT: "),
         ("get a", {"INSECURE_DISCOVERY": "x"}, "Error: ETCDCTL_INSECURE_DISCOVERY: "),
         ("watch -- ls", {"WATCH_KEY": "a"}, "Error: unset ETCDCTL_WATCH_KEY"),
-        ("watch a", {"WATCH_RANGE_END": "b"}, "ignoring ETCDCTL_WATCH_RANGE_END"),
-        ("--endpoints m get a --endpoints=n", {}, "Warning: only the last"),
-        ("lock a job --endpoints=m", {}, "Warning: --endpoints is passed to job"),
+        ("watch a", {"WATCH_RANGE_END": "b"}, "Error: unset ETCDCTL_WATCH_RANGE"),
+        (
+            "lock a job --endpoints=m",
+            {"ENDPOINTS": "n"},
+            "Warning: --endpoints is passed to job",
+        ),
         ("lock a ls -- -l", {}, "Warning: -- is passed to ls"),
     ],
 )
@@ -292,9 +310,58 @@ def test_piped_password_precedes_a_piped_value(trace):
     assert "out: OK\n" in result
 
 
-def test_rejected_srv_records_fall_back_only_to_explicit_endpoints(trace):
-    assert trace("get a -d plain").startswith("status: 1\n")
-    assert "to http://m:1" in trace("get a -d plain --endpoints m:1")
+def test_rejected_srv_records_do_not_fall_back_to_other_endpoints(trace):
+    assert trace("get a -d plain", ENDPOINTS="m:1").startswith("status: 1\n")
+
+
+@pytest.mark.parametrize(
+    ("line", "variables", "expected"),
+    [
+        ("put a 1", {"ENDPOINTS": "m", "KVCTL_ENDPOINTS": "n"}, "disagree"),
+        ("put a 1", {"ENDPOINTS": "m", "PEERS": "n"}, "disagree"),
+        ("put a 1", {"ENDPOINTS": "m", "DISCOVERY_SRV": "d"}, "disagree"),
+        ("put a 1", {"KVCTL_CERT": "f", "KVCTL_CERT_FILE": "g"}, "disagree"),
+        ("put a 1", {"USER": "u:sesame", "USERNAME": "v:sesame"}, "disagree"),
+        ("get a", {"API": "2", "KVCTL_API": "3"}, "disagree"),
+        ("put a 1", {"END_POINTS": "m"}, "set KVCTL_ENDPOINTS"),
+        ("put a 1 --endpoints ''", {"ENDPOINTS": "m"}, "it is empty"),
+        ("--endpoints m put a 1 --endpoints n", {}, "disagree"),
+        ("put a 1 --endpoints m --peers n", {}, "disagree"),
+        ("put a 1 --endpoints m -d d", {}, "disagree"),
+        ("export - --prefix a --prefix b", {}, "disagree"),
+        ("put a 1 --password sesame", {}, "needs --user"),
+        ("put a 1 --from-revision 0", {}, "at least 1"),
+        ("get a --rev -1", {}, "negative"),
+        ("lock a job --endpoints=m", {}, "only job would get the endpoints"),
+        ("check --config ''", {}, "is empty"),
+        ("del a b", {}, "pass --range"),
+        ("del --prefix ''", {}, "pass --all"),
+        ("del --from-key ''", {}, "pass --all"),
+        ("del a --prefix --all", {}, "needs an empty KEY"),
+        ("role grant-permission r read a b", {}, "pass --range"),
+        ("role grant-permission r read --prefix ''", {}, "pass --all"),
+        ("--api 2 set a 1 --swap-with-value ''", {}, "it is empty"),
+        ("--api 2 set a 1 --swap-with-index 0", {}, "at least 1"),
+        ("--api 2 rm a --with-value ''", {}, "it is empty"),
+        ("--api 2 rm a --with-index 0", {}, "at least 1"),
+        ("--api 2 set a 1 --ttl -5", {}, "negative"),
+        ("--api 2 user remove ../roles/r", {}, "not a valid name"),
+    ],
+)
+def test_command_that_may_be_meant_differently_sends_nothing(
+    trace, line, variables, expected
+):
+    result = trace(line, **variables)
+    assert result.startswith(("status: 1\n", "status: 128\n"))
+    assert expected in result
+    assert "sesame" not in result
+
+
+@pytest.mark.parametrize("command", ["del", "role grant-permission r read"])
+def test_all_keys_are_selected_with_all_or_under_the_name_etcdctl(trace, command):
+    everything = '"key":"AA==","range_end":"AA=="'
+    assert everything in trace(f"{command} --prefix '' --all")
+    assert everything in trace(f"{command} --prefix ''", is_etcdctl=True)
 
 
 @pytest.fixture
@@ -311,10 +378,10 @@ def interrupted_pauses(monkeypatch):
     return pauses
 
 
-def test_del_with_two_words_can_be_interrupted_after_a_warning(
+def test_etcdctl_del_with_two_words_can_be_interrupted_after_a_warning(
     trace, interrupted_pauses
 ):
-    result = trace("del a b", API="3")
+    result = trace("del a b", is_etcdctl=True)
     assert "err: Warning: deleting every key from 'a' up to 'b'" in result
     assert "deleterange" not in result
     assert interrupted_pauses == [2]
@@ -328,6 +395,8 @@ def test_explicit_del_neither_warns_nor_pauses(trace, interrupted_pauses, words)
     assert not interrupted_pauses
 
 
-def test_del_with_two_words_deletes_the_range_after_its_pause(trace, monkeypatch):
+def test_etcdctl_del_with_two_words_deletes_the_range_after_its_pause(
+    trace, monkeypatch
+):
     monkeypatch.setattr(keys, "RANGE_PAUSE_SECONDS", 0)
-    assert '"range_end":"Yg=="' in trace("del a b", API="3")
+    assert '"range_end":"Yg=="' in trace("del a b", is_etcdctl=True)

@@ -37,7 +37,7 @@ def parse_line(line: str):
         ("exec-watch /a -- ls -r -- x", "recursive", False, "/a ls -r -- x"),
         ("set /a -1h --ttl 5", "ttl", 5, "/a -1h"),
         ("mkdir /a --ttl 0x10", "ttl", 16, "/a"),
-        ("mkdir /a --ttl -1", "ttl", -1, "/a"),
+        ("watch /a --after-index -1", "after-index", -1, "/a"),
         ("--timeout 1m30s ls", "timeout", 90.0, ""),
         ("--timeout 0 ls", "timeout", 0.0, ""),
         ("--api 3 get /a -w=json", "output", "json", "/a"),

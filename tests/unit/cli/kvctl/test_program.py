@@ -84,10 +84,10 @@ def test_every_endpoint_flag_overrides_every_endpoint_variable(kvctl, flag, vari
     assert "unix:///flag: no such file" in result.err
 
 
-def test_kvctl_environment_variables_override_etcdctl_environment_variables(kvctl):
-    environ = {"ETCDCTL_ENDPOINTS": "unix:///theirs", "KVCTL_ENDPOINTS": "unix:///ours"}
+def test_either_variable_names_the_endpoints_unless_a_flag_does(kvctl):
+    environ = {"ETCDCTL_ENDPOINTS": "", "KVCTL_ENDPOINTS": "unix:///ours"}
     assert "unix:///ours: no such file" in kvctl("ls", environ=environ).err
-    del environ["KVCTL_ENDPOINTS"]
+    environ = {"ETCDCTL_ENDPOINTS": "unix:///theirs"}
     assert "unix:///theirs: no such file" in kvctl("ls", environ=environ).err
     assert (
         "unix:///flag: no such file"

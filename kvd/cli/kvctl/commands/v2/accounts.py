@@ -78,7 +78,12 @@ def _account_from_args(context: Context) -> Account:
 
     :raises CommandError: if the cluster is unreachable.
     """
-    return Account(context.path[-2], context.args[0], _connect(context))
+    kind, (given,) = context.path[-2], context.args
+    name = given.partition(":")[0] if context.path[-2:] == ("user", "add") else given
+    # The name is part of a URL, in which ".." would lead to some other resource.
+    if ".." in name.split("/"):
+        raise CommandError(f"{name!r} is not a valid name of a {kind}")
+    return Account(kind, given, _connect(context))
 
 
 def list_accounts(context: Context) -> None:

@@ -141,20 +141,16 @@ def _delete_key(context: Context, query: dict[str, str]) -> None:
 
 def _ttl_field(context: Context) -> dict[str, str]:
     seconds = context.int_flag("ttl")
-    return {"ttl": str(seconds)} if seconds > 0 else {}
+    return {"ttl": str(seconds)} if seconds else {}
 
 
 def _compare_and_swap_params(value: str, index: int) -> dict[str, str]:
-    """
-    Build the ``prevValue`` and ``prevIndex`` parameters of a conditional write.
-
-    As in etcdctl, a negative index wraps around to an unsigned 64-bit integer.
-    """
+    """Build the ``prevValue`` and ``prevIndex`` parameters of a conditional write."""
     condition = {}
     if value:
         condition["prevValue"] = value
     if index:
-        condition["prevIndex"] = str(index % 2**64)
+        condition["prevIndex"] = str(index)
     return condition
 
 

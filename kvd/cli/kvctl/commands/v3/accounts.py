@@ -13,6 +13,7 @@ from kvd.cli.kvctl.commands.v3.keys import (
     decode_base64_text,
     key_range_fields,
     print_response,
+    require_explicit_range,
     usage_error,
 )
 from kvd.cli.kvctl.errors import ClusterError
@@ -130,6 +131,7 @@ def _format_range(key: bytes, end: bytes) -> str:
 def grant_permission(context: Context) -> None:
     role, kind, *keys = context.args
     permission = {"permType": kind.upper(), **key_range_fields(context, keys)}
+    require_explicit_range(context, keys)
     message = {"name": role, "perm": permission}
     _send_auth_change(context, "role/grant", message, f"Role {role} updated")
 

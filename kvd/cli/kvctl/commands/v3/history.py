@@ -26,10 +26,13 @@ _COMPACTED: Final = "required revision has been compacted"
 def run(context: Context) -> None:
     """Show the revisions of a key since the last compaction, newest first."""
     gateway = connect_gateway(context)
-    changes = list(islice(_changes(gateway, as_bytes(context.args[0])), REVISIONS_MAX))
+    found = _changes(gateway, as_bytes(context.args[0]))
+    changes = list(islice(found, REVISIONS_MAX))
     style = style_for_locale(context.environ)
     rows = (_format_row(change, style) for change in changes)
     print_response(context, {"changes": changes}, align_columns([_HEADINGS, *rows]))
+    if older := next(found, None):
+        context.warn(f"hint: older changes exist; see get --rev {older['revision']}")
 
 
 def _changes(gateway: BlockingGatewayClient, key: bytes) -> Iterator[Message]:

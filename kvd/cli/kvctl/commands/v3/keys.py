@@ -107,12 +107,13 @@ def delete(context: Context, pause: Callable[[float], object] = time.sleep) -> N
     """
     Remove a key, or a range of keys.
 
-    A second argument may be the rest of an unquoted key. Like etcdctl since 3.6, the
-    command therefore leaves time for Ctrl-C, unless it has ``--range``.
+    Under the name ``etcdctl``, a second argument needs no ``--range``. Like etcdctl
+    since 3.6, the command then leaves time for Ctrl-C.
 
     :param pause: sleeps for the given number of seconds.
     """
     fields = key_range_fields(context)
+    require_explicit_range(context, context.args)
     if len(context.args) > 1 and not context.is_set("range"):
         first, end = context.args
         context.warn(
@@ -123,6 +124,33 @@ def delete(context: Context, pause: Callable[[float], object] = time.sleep) -> N
         pause(RANGE_PAUSE_SECONDS)
     response = connect_gateway(context).call("kv/deleterange", fields)
     print_response(context, response, [str(response.get("deleted", 0))])
+
+
+def require_explicit_range(context: Context, args: Sequence[str]) -> None:
+    """
+    Reject arguments that select many keys by a likely mistake.
+
+    A second argument may be meant as a second key, or be the rest of an unquoted one.
+    An empty key may be an unset variable. Scripts that were written for etcdctl rely
+    on both, so under that name they pass.
+
+    :param args: the key and the optional range end.
+    :raises CommandError: if ``--range`` or ``--all`` is missing, or does not apply.
+    """
+    is_everything = not args[0] and (
+        context.is_set("prefix") or context.is_set("from-key")
+    )
+    if context.is_set("all") and not is_everything:
+        raise usage_error("--all needs an empty KEY, and --prefix or --from-key")
+    if context.is_etcdctl:
+        return
+    if is_everything and not context.is_set("all"):
+        raise usage_error("an empty KEY selects all keys; pass --all if you mean that")
+    if len(args) > 1 and not context.is_set("range"):
+        raise usage_error(
+            f"two arguments mean every key from {args[0]!r} up to {args[1]!r}; pass "
+            "--range if you mean that, or run the command once for each key"
+        )
 
 
 def key_range_fields(context: Context, args: Sequence[str] | None = None) -> Message:

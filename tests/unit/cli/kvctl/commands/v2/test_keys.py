@@ -25,7 +25,7 @@ def event(**fields):
         ("set /a 1", ("PUT", "/v2/keys/a", "value=1")),
         ("set a 1", ("PUT", "/v2/keys/a", "value=1")),
         ("set --ttl 5 /a 1", ("PUT", "/v2/keys/a", "ttl=5&value=1")),
-        ("set --ttl -5 /a 1", ("PUT", "/v2/keys/a", "value=1")),
+        ("set --ttl 0 /a 1", ("PUT", "/v2/keys/a", "value=1")),
         (
             "set --swap-with-value x&y --swap-with-index 7 /a 1",
             ("PUT", "/v2/keys/a?prevIndex=7&prevValue=x%26y", "value=1"),

@@ -137,9 +137,9 @@ def test_roles_flag_is_not_split_on_commas(verb):
 
 
 def test_user_remove_deletes_the_user():
-    result = run("user remove 'a b/../c?'", b"")
-    assert result.out == "User a b/../c? removed\n"
-    assert result.sent == [("DELETE", "/v2/auth/users/c%3F", "")]
+    result = run("user remove 'a c?'", b"")
+    assert result.out == "User a c? removed\n"
+    assert result.sent == [("DELETE", "/v2/auth/users/a%20c%3F", "")]
     assert run("user remove ann", GONE).err == "User ann does not exist.\n"
 
 
