@@ -5,16 +5,18 @@ import json
 import pytest
 
 from kvd.errors import UnavailableReason
+from kvd.frontend.v3.auth.v2_auth_guard import V2_ROOT_REQUIRED
 from kvd.net.client_core import (
     ErrorKind,
     Verdict,
     backoff_seconds,
     classify_response,
-    error_kind,
+    error_kinds,
     may_discover,
     parse_endpoint,
 )
 from kvd.store.mvcc import rpc_errors
+from kvd.store.v2.auth import INSUFFICIENT
 from tests.support.client_port import Port, parse_responses
 
 LEARNER = rpc_errors.NOT_SUPPORTED_FOR_LEARNER.text
@@ -78,7 +80,12 @@ def test_write_is_repeated_only_if_it_had_no_effect():
 def test_every_error_kind_matches_an_error_of_the_server():
     known = vars(rpc_errors).values()
     errors = [error for error in known if isinstance(error, rpc_errors.Rejection)]
-    assert {error_kind(error.text) for error in errors} == {*ErrorKind, None}
+    texts = [error.text for error in (*errors, V2_ROOT_REQUIRED)] + [INSUFFICIENT]
+    # The first is only etcd's, and the second is completed with a name.
+    others = {ErrorKind.CERTIFICATE_AT_GATEWAY, ErrorKind.V2_ROLE_MISSING}
+    assert {kind for text in texts for kind in error_kinds(text)} == {
+        *ErrorKind
+    } - others
 
 
 def test_overload_backoff_is_capped_unless_the_server_requests_more():
