@@ -4,12 +4,14 @@ Validates the parameters of ``/v2/keys`` requests as etcd does, and limits key p
 
 from __future__ import annotations
 
+import codecs
 from typing import Final
 
 from kvd.base.typos import is_within_one_typo
 from kvd.base.value_class import ValueClass
 from kvd.config import Config
 from kvd.errors import ErrorCode, RequestError
+from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http.exchange import Request
 from kvd.net.http.query import form_fields, parse_form_into, parse_query_into
 
@@ -17,6 +19,7 @@ _TRUE = frozenset((b"1", b"t", b"T", b"TRUE", b"true", b"True"))
 _FALSE = frozenset((b"0", b"f", b"F", b"FALSE", b"false", b"False"))
 
 _CONDITIONS: Final = ("prevExist", "prevValue", "prevIndex")
+_MISSPELLING_BYTES_MAX: Final = 1 + max(map(len, _CONDITIONS))
 _FIELDS: Final = frozenset(
     b"value ttl dir refresh prevExist prevValue prevIndex noValueOnSuccess "
     b"recursive sorted quorum wait waitIndex stream createdIndex modifiedIndex".split()
@@ -171,7 +174,7 @@ def _reject_misspelled_conditions(fields: dict[bytes, bytes]) -> None:
     would make the write unconditional.
     """
     for name in fields:
-        if name in _FIELDS:
+        if name in _FIELDS or len(name) > _MISSPELLING_BYTES_MAX:
             continue
         text = name.decode("latin-1")
         for condition in _CONDITIONS:
@@ -189,8 +192,12 @@ def require_utf8(data: bytes, what: str) -> None:
     :param what: the subject of the error message.
     :raises RequestError: with code 209.
     """
+    # Decode in chunks, because the text can take four times the memory of its bytes.
+    decoder = codecs.getincrementaldecoder("utf-8")()
     try:
-        data.decode()
+        for at in range(0, len(data), STEP_BYTES):
+            decoder.decode(data[at : at + STEP_BYTES])
+        decoder.decode(b"", True)
     except UnicodeDecodeError:
         problem = f"{what} is not UTF-8; encode it, for example as base64, or use v3"
         raise RequestError(ErrorCode.INVALID_FIELD, problem) from None

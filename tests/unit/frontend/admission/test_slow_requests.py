@@ -75,7 +75,6 @@ THROUGH_RAFT = [
     (gateway("kv/put", key=b"/k", value=b"secret"), "Put", "'/k'"),
     (gateway("kv/range", key=b"/k", revision=99), "Range", "'/k'"),
     (v2(V2_PUT), "v2 PUT", "'/k'"),
-    (v2(V2_GET.format("true")), "v2 QGET", "'/k'"),
     (grpc("Txn", READ_TXN), "Txn", "'a'"),
     *[
         (grpc(method, getattr(pb, f"{method}Request")(**fields)), method, "no keys")

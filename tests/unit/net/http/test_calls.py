@@ -6,6 +6,8 @@ from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import Call, CallRequest, split_header_lines
 from tests.unit.frontend.v2.accounts import basic_auth_header, enable_auth
 
+LOCAL_READ = b"/v2/keys/?quorum=false"
+
 
 class Client:
     """A response sink that records each write, and then runs the ``then`` callback."""
@@ -72,7 +74,7 @@ def test_response_callback_can_safely_cancel_another_queued_request(make_port):
         port = make_port(is_open=False)
         entry = entry_of(port)
         second = Client(b"/v2/keys/?quorum=true")
-        first = Client(b"/v2/keys/", lambda _, second=second: second.call.cancel())
+        first = Client(LOCAL_READ, lambda _, second=second: second.call.cancel())
         for client in (first, second):
             entry.submit(client.call)
         port.site.start_serving()
@@ -88,8 +90,8 @@ def test_only_requests_allowed_during_startup_are_served_before_the_server_is_re
     make_port,
 ):
     port = make_port(is_open=False)
-    port.site.early = (b"GET /v2/keys/?quorum",)
-    early, other = Client(b"/v2/keys/?quorum=true"), Client(b"/v2/keys/")
+    port.site.early = (b"GET /v2/keys/?quorum=true",)
+    early, other = Client(b"/v2/keys/?quorum=true"), Client(LOCAL_READ)
     for client in (early, other):
         port.site.submit(client.call)
     assert len(port.member.reads) == 1

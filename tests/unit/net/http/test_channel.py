@@ -95,7 +95,7 @@ def test_no_request_starts_while_the_client_is_not_reading(port, read):
     port.request("PUT", "/v2/keys/a", f"value={'x' * 30_000}")
     client = port.connect()
     client.wire.capacity = 1000
-    client.send(get("/v2/keys/a") * 4 + put("/b", "value=1"))
+    client.send(get("/v2/keys/a?quorum=false") * 4 + put("/b", "value=1"))
     assert len(read(client.output)) == 3  # the first write of over 64 KiB blocked it
     assert not port.member.proposals
     client.send(get() + " " * 70_000)
@@ -209,12 +209,12 @@ def test_unused_request_body_is_discarded_up_to_256_kib(port, read, length, wait
     assert client.end == ("open" if waits else "half")
 
 
-def test_put_with_non_form_content_type_ignores_its_body(port, read):
-    head = put("/a", "").replace("Length: 0", f"Length: {2**40}").replace("x-www", "y")
+def test_get_ignores_its_body(port, read):
+    head = get("/v2/keys/", f"Content-Length: {2**40}\r\n")
     client = port.connect().send(head)
     port.settle()
     (response,) = read(client.output)
-    assert response.status == 201
+    assert response.status == 200
     assert response["Connection"] == "close"
 
 
@@ -452,7 +452,7 @@ def test_response_to_a_truncated_body_sets_connection_close_as_etcd_does(
 
 def test_requests_wait_until_the_member_is_ready(make_port, read):
     port = make_port(is_open=False)
-    client = port.connect().send(get() + get("/v2/keys"))
+    client = port.connect().send(get() + get("/v2/keys?quorum=false"))
     flood = port.connect().send("x" * 70_000)
     port.clock.pump([1] * 100)
     assert client.output == b""

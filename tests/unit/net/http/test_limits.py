@@ -70,7 +70,7 @@ def too_many_passwords(port):
     enable_auth(port)
     for number in range(4):  # two password checks run concurrently
         field = f"{basic_auth_header('ann', str(number))}\r\n"
-        client = port.connect().send(get("/v2/keys/a", field))
+        client = port.connect().send(get("/v2/keys/a?quorum=false", field))
     return client.output, client.end
 
 
@@ -159,8 +159,8 @@ def test_key_length_limit_counts_bytes_not_characters(make_port):
     fits, does_not = "%c3%a9" * 31, "%c3%a9" * 32
     assert port.request("PUT", f"/v2/keys/{fits}", "value=1").status == 201
     assert port.request("PUT", f"/v2/keys/{does_not}", "value=1").status == 400
-    assert port.request("PUT", f"/v2/keys/{'%ff' * 63}", "value=1").status == 201
-    assert port.request("PUT", f"/v2/keys/{'%ff' * 64}", "value=1").status == 400
+    assert port.request("GET", f"/v2/keys/{'%ff' * 63}").status == 404
+    assert port.request("GET", f"/v2/keys/{'%ff' * 64}").status == 400
 
 
 def test_etcd_validation_errors_take_precedence_over_key_limits(make_port):

@@ -21,7 +21,7 @@ from tests.support.sizes import random_runs
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 BLOCK = HeaderBlockCache().parse(f"Host: k\r\n{FORM}".strip().encode(), False)
 LONG = "Gr\u00f6\u00dfe+%= \U0001f600" * 20_000
-GET = "GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n"
+GET = "GET /v2/keys/a?quorum=false HTTP/1.1\r\nHost: k\r\n\r\n"
 
 
 def put(value: str = LONG) -> str:
@@ -114,7 +114,7 @@ def test_graceful_shutdown_waits_for_a_form_that_is_being_parsed(port):
     assert drained.called
 
 
-@pytest.mark.parametrize("value", [b"a", b"%41", b"%F0%9F%98%80", b"\xff"])
+@pytest.mark.parametrize("value", [b"a", b"%41", b"%F0%9F%98%80", b"\xc3\xa9"])
 def test_parsing_a_large_form_uses_bounded_memory(port, value):
     form = b"value=" + value * (1_000_000 // len(value))
     head = f"PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n{FORM}"

@@ -16,6 +16,8 @@ KEYS = 3000
 
 
 def get(target: str = "/a", version: str = "1.1", method: str = "GET") -> str:
+    """Build a local read, which starts without waiting for the node."""
+    target += "&quorum=false" if "?" in target else "?quorum=false"
     return f"{method} /v2/keys{target} HTTP/{version}\r\nHost: k\r\n\r\n"
 
 

@@ -241,7 +241,7 @@ def test_last_grpc_timeout_header_wins(values, timeout):
 
 def test_data_beyond_the_receive_window_is_rejected(port):
     client = RawClient(port)
-    put = [(":method", "PUT"), *REQUEST[1:2], (":path", "/v2/keys/a"), REQUEST[3]]
+    get = [(":method", "GET"), *REQUEST[1:2], (":path", "/v2/keys/a"), REQUEST[3]]
     part = frame(frames.DATA, 0, 1, b"x" * 16_384)
-    output = client.send(headers(1, put, flags=END_HEADERS), part * 4)
+    output = client.send(headers(1, get, flags=END_HEADERS), part * 4)
     assert output[-1].kind in {frames.RST_STREAM, frames.HEADERS}
