@@ -30,9 +30,10 @@ def key_url_path(key: Text) -> str:
     return "/v2/keys/" + "/".join(quote_from_bytes(part, safe="") for part in parts)
 
 
-def build_get_request(key: Text, **fields: Field) -> ClientRequest:
-    """Build a GET of a key."""
-    return ClientRequest("GET", _key_url_with_query(key, **fields))
+def build_get_request(key: Text, *, quorum: bool, **fields: Field) -> ClientRequest:
+    """Build a GET of a key. It always has ``quorum``, since defaults differ."""
+    target = _key_url_with_query(key, **fields, quorum=str(quorum).lower())
+    return ClientRequest("GET", target)
 
 
 def build_watch_request(key: Text, *, recursive: bool, index: int) -> ClientRequest:

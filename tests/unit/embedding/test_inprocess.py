@@ -110,7 +110,7 @@ def test_malformed_request_is_rejected_as_on_the_client_port(embedded):
 
 
 def test_response_is_delivered_in_a_later_reactor_iteration(embedded):
-    read = embedded.client().get("/")
+    read = embedded.client().get("/", quorum=False)
     assert is_pending(read)
     embedded.clock.advance(0)
     assert result(read).node.dir

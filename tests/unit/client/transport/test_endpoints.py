@@ -110,12 +110,12 @@ def test_endpoints_are_synced_again_after_the_configured_interval(cluster):
     assert result(first).endpoint == A
     cluster.clock.advance(59)
     client.get("/k")
-    assert cluster.last.target == "/v2/keys/k"
+    assert cluster.last.target == "/v2/keys/k?quorum=true"
     cluster.clock.advance(1)
     later = client.get("/k")
     assert cluster.last.target == "/v2/members"
     cluster.last.reply_with(401, {"message": "Insufficient credentials"})
-    assert cluster.last.target == "/v2/keys/k"
+    assert cluster.last.target == "/v2/keys/k?quorum=true"
     cluster.last.reply_with(200, event("get"))
     result(later)
 

@@ -225,7 +225,8 @@ def test_requests_above_the_limit_wait_in_a_bounded_queue(cluster):
     assert len(cluster.requests) == 1
     cluster.last.reply_with(200, event("get"))
     result(first)
-    assert [request.target[-1] for request in cluster.requests] == ["a", "c"]
+    targets = [request.target for request in cluster.requests]
+    assert targets == [f"/v2/keys/{key}?quorum=true" for key in "ac"]
 
 
 def test_long_queue_fails_together_in_an_outage(cluster):

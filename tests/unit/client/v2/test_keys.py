@@ -28,14 +28,15 @@ from kvd.client.v2 import (
 from tests.unit.client.cluster import A, error_body, event, result
 
 CASES = [
-    (lambda c: c.get("/k"), "GET", "/v2/keys/k", ""),
+    (lambda c: c.get("/k"), "GET", "/v2/keys/k?quorum=true", ""),
+    (lambda c: c.get("/k", quorum=False), "GET", "/v2/keys/k?quorum=false", ""),
     (
         lambda c: c.get("d", recursive=True, in_order=True, quorum=True),
         "GET",
         "/v2/keys/d?recursive=true&sorted=true&quorum=true",
         "",
     ),
-    (lambda c: c.ls(), "GET", "/v2/keys/?sorted=true", ""),
+    (lambda c: c.ls(), "GET", "/v2/keys/?sorted=true&quorum=true", ""),
     (lambda c: c.set("/k", "a b&c"), "PUT", "/v2/keys/k", "value=a+b%26c"),
     (lambda c: c.set("/k", b"\xff", ttl=5), "PUT", "/v2/keys/k", "value=%FF&ttl=5"),
     (lambda c: c.set("/k", "", ttl=1), "PUT", "/v2/keys/k", "value=&ttl=1"),
@@ -102,7 +103,7 @@ def test_each_key_method_sends_the_expected_request(
 )
 def test_keys_are_percent_encoded_in_the_url(cluster, key, path):
     cluster.client().get(key)
-    assert cluster.last.target == f"/v2/keys{path}"
+    assert cluster.last.target == f"/v2/keys{path}?quorum=true"
 
 
 def test_key_with_dot_path_components_is_rejected(cluster):

@@ -99,7 +99,7 @@ def test_watch_delivers_a_fresh_listing_after_event_history_is_lost(cluster):
     watch = cluster.client().watch("/d", recursive=True, after_index=4)
     change = watch.next()
     cluster.last.reply_with(400, error_body(401, "outdated", "[900/5]", 1900))
-    assert cluster.last.target == "/v2/keys/d?quorum=true&recursive=true&sorted=true"
+    assert cluster.last.target == "/v2/keys/d?recursive=true&sorted=true&quorum=true"
     cluster.last.drop_connection()
     inner = {"key": "/d/a", "value": "1", "modifiedIndex": 1800}
     listed = {"key": "/d", "dir": True, "nodes": [inner]}

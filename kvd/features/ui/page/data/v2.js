@@ -51,7 +51,9 @@ function permittedSpelling(path, { recursive = false } = {}) {
 /** Return `{node, index}`, without a node if the path does not exist. */
 async function readNode(path, params, context) {
   try {
-    const response = await requestV2(path, { params }, context);
+    // queryString() omits false, and a read without this parameter needs a quorum.
+    const quorum = String(Boolean(params.quorum));
+    const response = await requestV2(path, { params: { ...params, quorum } }, context);
     const { node } = await response.json(RESPONSE_BYTES_MAX);
     return { node, index: indexOf(response) };
   } catch (error) {
