@@ -188,7 +188,7 @@ class Server:
 
     def etcd_index(self) -> int:
         """Return the v2 store's index, or -1 if the server does not respond."""
-        _, headers, _ = self.fetch("/v2/keys/")
+        _, headers, _ = self.fetch("/v2/keys/?quorum=false")
         return int(headers.get("X-Etcd-Index", -1))
 
     def stop(self) -> int:

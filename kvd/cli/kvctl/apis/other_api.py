@@ -57,7 +57,7 @@ def _count_keys(
     """
     try:
         if _other_api_version(context) == "2":
-            query = {"recursive": "true"} if below else None
+            query = {"recursive": str(below).lower(), "quorum": "false"}
             request = ClientRequest("GET", key_request_path(key, query))
             node = parse_response(cluster.send(request)).node
             if not below:

@@ -22,6 +22,7 @@ from kvd.cli.kvctl.connection.transport import BlockingTransport, EndpointRespon
 from tests.unit.cli.kvctl.conftest import run_kvctl
 
 REJECTED = None
+DEFAULT_EFFECTS = {"quorum=true"}
 V2_TTL = {"--ttl=9": "ttl=9"}
 V2_RECURSIVE = {"--recursive -r": "recursive=true"}
 V2_READ = {"--sort": "sorted=true", "--quorum -q": "quorum=true"}
@@ -224,7 +225,7 @@ def check_flag(flag, effect, with_flag, without_flag):
         assert flag.partition("=")[0] in with_flag
     else:
         assert effect in with_flag
-        assert effect not in without_flag
+        assert (effect in without_flag) is (effect in DEFAULT_EFFECTS)
 
 
 @pytest.mark.parametrize(("api", "line", "flag", "effect"), rows(V2_FLAGS, V3_FLAGS))

@@ -18,12 +18,16 @@ from kvd.cli.kvctl.command import Context, value_argument
 from kvd.cli.kvctl.connection.transport import FORM, ClientRequest
 from kvd.cli.kvctl.errors import (
     SERVER_ERROR,
+    AllEndpointsFailed,
     ClusterError,
     CommandError,
     KeysApiError,
     command_error,
 )
 from kvd.errors import ErrorCode
+from kvd.net.client_core import Verdict
+
+_LOCAL_HINT: Final = "--local reads a member's copy without a quorum, but may be stale"
 
 
 def send_key_request(
@@ -45,16 +49,30 @@ def send_key_request(
     try:
         return parse_response(context.cluster.send(request, once=once))
     except (ClusterError, KeysApiError) as error:
-        raise command_error(error, SERVER_ERROR) from None
+        failure = command_error(error, SERVER_ERROR)
+        if query.get("quorum") == "true" and _has_reached_a_member(error):
+            failure.hint = f"{failure.hint}\n{_LOCAL_HINT}".lstrip()
+        raise failure from None
+
+
+def _has_reached_a_member(error: Exception) -> bool:
+    """Return whether a request got no result although a member was running."""
+    return isinstance(error, AllEndpointsFailed) and any(
+        failure.verdict in {Verdict.NO_LEADER, Verdict.UNKNOWN}
+        for failure in error.failures
+    )
 
 
 def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
     """
-    Read a key or directory, honoring ``--sort`` and ``--quorum``.
+    Read a key or directory, honoring ``--sort`` and ``--local``.
 
     :raises CommandError: if the read fails.
     """
-    flags = {"sorted": context.is_set("sort"), "quorum": context.is_set("quorum")}
+    is_local = context.is_set("local")
+    if is_local and context.is_set("quorum"):
+        raise CommandError("pass either --local or --quorum, not both")
+    flags = {"sorted": context.is_set("sort"), "quorum": not is_local}
     flags["recursive"] = recursive
     query = {name: str(is_set).lower() for name, is_set in flags.items()}
     try:

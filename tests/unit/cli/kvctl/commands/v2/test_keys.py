@@ -7,6 +7,7 @@ import pytest
 from kvd.cli.kvctl.apis.v2_keys import KeysResponse, V2Node, response_json
 from kvd.cli.kvctl.commands.v2.watch import run_on_each_change
 from kvd.cli.kvctl.errors import AllEndpointsFailed, EndpointFailed
+from kvd.net.client_core import Verdict
 from tests.unit.cli.kvctl.fake_transport import URL, make_context, run, run_command
 
 FILE = {
@@ -51,10 +52,10 @@ def event(**fields):
             ("GET", "/v2/keys/a?quorum=true&recursive=false&sorted=false", ""),
         ),
         (
-            "ls -r --sort /a/",
+            "ls -r --sort --local /a/",
             ("GET", "/v2/keys/a/?quorum=false&recursive=true&sorted=true", ""),
         ),
-        ("ls", ("GET", "/v2/keys/?quorum=false&recursive=false&sorted=false", "")),
+        ("ls", ("GET", "/v2/keys/?quorum=true&recursive=false&sorted=false", "")),
         (
             "watch --after-index 7 /a",
             ("GET", "/v2/keys/a?recursive=false&wait=true&waitIndex=8", ""),
@@ -234,3 +235,24 @@ def test_exec_watch_ignores_directory_changes():
     directory = event(node={"key": "/a/d", "dir": True, "modifiedIndex": 20})
     done = run("exec-watch -r /a true", directory, KeyboardInterrupt())
     assert (done.status, done.err) == (0, "Ignored dir /a/d change\n")
+
+
+@pytest.mark.parametrize(
+    ("command", "verdict", "is_suggested"),
+    [
+        ("get /a", Verdict.NO_LEADER, True),
+        ("ls", Verdict.UNKNOWN, True),
+        ("get /a", Verdict.NOT_APPLIED, False),
+        ("get --local /a", Verdict.UNKNOWN, False),
+    ],
+)
+def test_read_without_a_quorum_suggests_a_local_read(command, verdict, is_suggested):
+    failure = EndpointFailed(URL, "no leader", verdict=verdict)
+    done = run(command, AllEndpointsFailed([failure]))
+    assert done.status
+    assert ("--local" in done.hint) is is_suggested
+
+
+def test_local_and_quorum_contradict_each_other():
+    done = run("get --local --quorum /a")
+    assert (done.status, done.err) == (1, "pass either --local or --quorum, not both\n")
