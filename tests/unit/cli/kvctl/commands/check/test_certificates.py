@@ -198,7 +198,9 @@ def test_certificate_expiry_that_members_expose_in_their_metrics_is_reported():
     metrics = {
         "kvd_certificate_days_left{file=server.pem}": 200,
         "kvd_certificate_days_left{file=peer.pem}": 3.2,
+        "kvd_certificate_renewal_due{file=peer.pem}": 1,
         "kvd_certificate_days_left{file=ca.pem}": -1.0,
+        "kvd_certificate_renewal_due{file=ca.pem}": 1,
         "kvd_certificate_days_left{file=client-certificate}": 9.0,
     }
     assert [
