@@ -40,9 +40,6 @@ def option(unit: str, end: str = "") -> bytes:
 # end, or match as many times as possible. They are decoded for str patterns.
 WORST = {
     "kvd.config.setting._SEPARATOR": [option("a"), option("a,")],
-    "kvd.net.admission.incidents._WRAPPING": [
-        fill("a", begin='{"errorCode":1,"message":"')
-    ],
     "kvd.net.tls.generate._HOST_NAME": [option("a.", ":")],
     # OpenSSL accepts at most 100 KiB of certificates.
     "kvd.net.tls.trust._URI": [

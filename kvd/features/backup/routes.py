@@ -16,7 +16,7 @@ from weakref import WeakSet
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.errors import ArchiveError, SpoolAborted, Unavailable
+from kvd.errors import ArchiveError, Incident, SpoolAborted, Unavailable
 from kvd.features.backup.archive.source import BackupSource
 from kvd.frontend.client_port import ClientPort
 from kvd.net.http.common_responses import plain_error
@@ -76,9 +76,11 @@ class BackupApi:
                 await source.spooler.wait_for_space(request.client.address)
             point = await source.current_restore_point()
         except Unavailable as error:
-            return plain_error(503, str(error))
+            return plain_error(503, str(error), incident=error.incident)
         if len(self._streams) >= STREAMS_MAX:
-            return plain_error(429, "too many backups are in progress")
+            return plain_error(
+                429, "too many backups are in progress", incident=Incident.DOWNLOADS
+            )
         applier = source.applier
         header = {"cluster_id": source.node.cluster_id, "point": point._asdict()}
         chunks = (
@@ -99,7 +101,7 @@ class BackupApi:
                 return plain_error(409, "this member has no backup-url")
             await self._uploader.take_over()
         except Unavailable as error:
-            return plain_error(503, str(error))
+            return plain_error(503, str(error), incident=error.incident)
         except ArchiveError as error:
             return plain_error(409, str(error))
         return Response(200, _HEADERS, b"this cluster owns the archive\n", cors=False)

@@ -13,6 +13,7 @@ import struct
 import zlib
 from typing import Final
 
+from kvd.errors import Incident
 from kvd.net.http2.stream import RequestHeaders
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
@@ -86,7 +87,11 @@ class MessageReader:
         if size > self._bytes_max:
             more = f"larger than max ({size} vs. {self._bytes_max})"
             text = f"grpc: received message {more}"
-            raise RequestRejected(Rejection(Status.RESOURCE_EXHAUSTED, text))
+            raise RequestRejected(
+                Rejection(
+                    Status.RESOURCE_EXHAUSTED, text, incident=Incident.REQUEST_SIZE
+                )
+            )
         flag = self._data[self._at]
         if flag and (
             flag > 1 or (b"grpc-encoding", b"gzip") not in self._headers.fields
@@ -108,7 +113,11 @@ class MessageReader:
         if len(message) > self._bytes_max:
             more = f"after decompression larger than max {self._bytes_max}"
             text = f"grpc: received message {more}"
-            raise RequestRejected(Rejection(Status.RESOURCE_EXHAUSTED, text))
+            raise RequestRejected(
+                Rejection(
+                    Status.RESOURCE_EXHAUSTED, text, incident=Incident.REQUEST_SIZE
+                )
+            )
         if not decompressor.eof or decompressor.unused_data:
             raise RequestRejected(_BAD_GZIP)
         return message

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from kvd.errors import Incident
 from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, Rejection, RequestRejected, Status
 from kvd.store.protobuf.messages import DecodeError, Method
 from kvd.store.protobuf.wire import (
@@ -135,6 +136,7 @@ class MessageParser:
             else Rejection(
                 Status.RESOURCE_EXHAUSTED,
                 f"grpc: received message with more than {FIELDS_MAX} fields",
+                incident=Incident.FIXED_SIZE,
             )
         )
 

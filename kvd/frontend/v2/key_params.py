@@ -10,7 +10,7 @@ from typing import Final
 from kvd.base.typos import is_within_one_typo
 from kvd.base.value_class import ValueClass
 from kvd.config import Config
-from kvd.errors import ErrorCode, RequestError
+from kvd.errors import ErrorCode, Incident, RequestError
 from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http.exchange import Request
 from kvd.net.http.query import form_fields, parse_form_into, parse_query_into
@@ -321,9 +321,11 @@ class PathLimits:
             raise RequestError(
                 ErrorCode.INVALID_FIELD,
                 f"path has more components than path-depth-max={self._depth_max}",
+                incident=Incident.PATH_DEPTH,
             )
         if len(path.encode("utf-8", "surrogateescape")) > self._bytes_max:
             raise RequestError(
                 ErrorCode.INVALID_FIELD,
                 f"path is longer than path-bytes-max={self._bytes_max}",
+                incident=Incident.PATH_BYTES,
             )

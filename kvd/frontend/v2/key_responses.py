@@ -112,7 +112,7 @@ class KeyResponses:
         """
         code, cause, index = error.code, error.data, error.index
         size = error.cause_size
-        if self._scheduler.has_time_left(size):
+        if error.incident or self._scheduler.has_time_left(size):
             return error_response(error, self._cluster_id)
         status, message = ERRORS[code]
         headers = error_headers(index, self._cluster_id)
@@ -150,6 +150,7 @@ def error_response(error: RequestError, cluster_id: str) -> Response:
         status,
         error_headers(error.index, cluster_id),
         error_json(error.code, message, error.cause, error.index),
+        incident=error.incident,
     )
 
 
@@ -174,5 +175,6 @@ def unavailable_response(
     """
     cause = f"etcdserver: {error.reason.value}{advice}"
     return error_response(
-        RequestError(ErrorCode.RAFT_INTERNAL_ERROR, cause), cluster_id
+        RequestError(ErrorCode.RAFT_INTERNAL_ERROR, cause, incident=error.incident),
+        cluster_id,
     )

@@ -2,17 +2,18 @@
 The ways in which a member delays, cancels or rejects a client, and their log.
 
 Requests are rejected in many places, for several APIs and transports. Every error
-passes one of a few points on its way to the client, however. Those points recognize a
-limit by the text of its error, as clients do, so that no handler has to report it.
+passes one of a few points on its way to the client, however. Those points record the
+:class:`~kvd.errors.Incident` that the error carries, so no handler has to report it.
 """
 
 from __future__ import annotations
 
-import re
 from typing import Final, NamedTuple
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
+
+from kvd.errors import Incident
 
 _log: Final = Logger(__name__)
 
@@ -20,8 +21,6 @@ LOG_PERIOD_SECONDS: Final = 60.0
 """The log names a client once in this period for each cause."""
 NAMED_CLIENTS_MAX: Final = 10
 """The number of clients that the log names in one period for each cause."""
-ERROR_CHARACTERS_MAX: Final = 256
-"""Only the start of an error is examined, because the rest can quote a long key."""
 
 
 class Cause(NamedTuple):
@@ -79,79 +78,44 @@ EVENTS: Final = (*CAUSE_BY_EVENT, "rejected", "denied")
 """The labels of ``kvd_admission_events_total``."""
 
 _SEND_LESS: Final = "send less at a time, or raise the limit"
-_REQUEST_SIZE: Final = _rejected("max-request-bytes", _SEND_LESS)
-_V2_REQUEST_SIZE: Final = _rejected("max-v2-request-bytes", _SEND_LESS)
-_FIXED_SIZE: Final = _rejected("a fixed limit on request size", "send less at a time")
-_WRONG_PASSWORD: Final = _denied("wrong user name or password")
-_CREDENTIALS: Final = _denied("wrong password, or no permission")
-
-# What the APIs put before the message of an error.
-_WRAPPING: Final = re.compile(
-    r'(?:\{"errorCode":\d{1,3},"message":"[^"]{0,80}","cause":"'  # v2 keys
-    r'|\{"code":"[^"]{0,80}","error":"'  # the web UI
-    r'|\{"message":"'  # other v2 requests
-    r"|rpc error: code = \w{1,40} desc = )?"  # v3 watches
-    r"(?:etcdserver: |grpc: )?(?:mvcc: )?"
-)
-# How the messages start. Later parts can quote a client, who must not be able to forge
-# an alert. A v2 error may start with a key, but that starts with a slash.
-_CAUSE_BY_ERROR: Final = {
-    "too many requests": _rejected(
+CAUSE_BY_INCIDENT: Final = {
+    Incident.WAITING_REQUESTS: _rejected(
         "a limit on waiting requests",
         "see proposals-pending-max, outbox-bytes-max and auth-checks-waiting-max, and "
         "check that the cluster has a leader and that its disks keep up",
     ),
-    "too many watchers": _rejected(
+    Incident.WATCHERS: _rejected(
         "watchers-max",
         "look for a leak, or raise the limit; in the v3 API, one address gets at most "
         "half of what the others leave",
     ),
-    "too many connections": _rejected(
+    Incident.CONNECTIONS: _rejected(
         "connections-max", "look for a connection leak, or raise the limit"
     ),
-    "too many concurrent handshakes": _rejected(
+    Incident.HANDSHAKES: _rejected(
         "tls-handshakes-max", "reuse connections, or raise the limit"
     ),
-    "database space exceeded": _rejected(
+    Incident.QUOTA: _rejected(
         "the limit on data, leases or disk space", "kvctl check says which"
     ),
-    "free disk space is below": _rejected("disk-reserve-bytes", "free up disk space"),
-    "too many operations": _rejected("max-txn-ops", _SEND_LESS),
-    "too many learner": _rejected("max-learners", "promote or remove a learner"),
-    "too many backups": _rejected(
+    Incident.DISK_RESERVE: _rejected("disk-reserve-bytes", "free up disk space"),
+    Incident.TXN_OPS: _rejected("max-txn-ops", _SEND_LESS),
+    Incident.LEARNERS: _rejected("max-learners", "promote or remove a learner"),
+    Incident.DOWNLOADS: _rejected(
         "the limit on downloads", "take one backup at a time"
     ),
-    "request is too large": _REQUEST_SIZE,
-    "the request body is too large": _REQUEST_SIZE,
-    "received message larger": _REQUEST_SIZE,
-    "received message after decompression larger": _REQUEST_SIZE,
-    "http: POST too large": _V2_REQUEST_SIZE,
-    "request too large": _V2_REQUEST_SIZE,
-    "path has more components": _rejected("path-depth-max", "use shorter keys"),
-    "path is longer": _rejected("path-bytes-max", "use shorter keys"),
-    "request body too large": _FIXED_SIZE,
-    "431 Request Header": _FIXED_SIZE,
-    "the JSON document has too many values": _FIXED_SIZE,
-    "received message with more than": _FIXED_SIZE,
-    "authentication failed": _WRONG_PASSWORD,
-    "Incorrect user name or password": _WRONG_PASSWORD,
-    "permission denied": _denied("no permission"),
-    "Insufficient credentials": _CREDENTIALS,
-    "only a user with the root role": _CREDENTIALS,
-    "a backup needs a user": _CREDENTIALS,
-    "a handover needs a user": _CREDENTIALS,
-    "authentication is enabled only for": _CREDENTIALS,
+    Incident.REQUEST_SIZE: _rejected("max-request-bytes", _SEND_LESS),
+    Incident.V2_REQUEST_SIZE: _rejected("max-v2-request-bytes", _SEND_LESS),
+    Incident.FIXED_SIZE: _rejected(
+        "a fixed limit on request size", "send less at a time"
+    ),
+    Incident.PATH_DEPTH: _rejected("path-depth-max", "use shorter keys"),
+    Incident.PATH_BYTES: _rejected("path-bytes-max", "use shorter keys"),
+    Incident.WRONG_PASSWORD: _denied("wrong user name or password"),
+    Incident.NO_PERMISSION: _denied("no permission"),
+    Incident.CREDENTIALS: _denied("wrong password, or no permission"),
 }
-
-
-def cause_of_error(error: str) -> Cause | None:
-    """Return the limit or denial that an error message reports, or else None."""
-    wrapping = _WRAPPING.match(error)
-    message = error[wrapping.end() if wrapping else 0 : ERROR_CHARACTERS_MAX]
-    for start, cause in _CAUSE_BY_ERROR.items():
-        if message.startswith(start):
-            return cause
-    return None
+"""What the errors of handlers report."""
 
 
 class IncidentLog:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kvd.errors import Incident
 from kvd.net.http.exchange import Response
 from kvd.net.http.json_text import message_json
 from kvd.net.http.request_line import Redirect
@@ -23,9 +24,11 @@ EXPECTATION_FAILED = Response(417, _CLOSE, b"", last=True, cors=False)
 INTERNAL_ERROR = Response(500, _CLOSE, b"", last=True)
 
 
-def plain_error(status: int, text: str, extra: bytes = b"") -> Response:
+def plain_error(
+    status: int, text: str, extra: bytes = b"", incident: Incident | None = None
+) -> Response:
     """Build an error response like Go's ``http.Error``, with ``extra`` headers last."""
-    return Response(status, _PLAIN + extra, f"{text}\n".encode())
+    return Response(status, _PLAIN + extra, f"{text}\n".encode(), incident=incident)
 
 
 def plain_text(status: int, text: str) -> Response:
@@ -49,11 +52,13 @@ def go_style_text_response(body: bytes) -> Response:
     return Response(200, b"", body, late=PLAIN_TEXT)
 
 
-def json_error(status: int, text: str, extra: bytes = b"") -> Response:
+def json_error(
+    status: int, text: str, extra: bytes = b"", incident: Incident | None = None
+) -> Response:
     """
     Build a ``{"message": ...}`` error, as the v2 APIs other than ``/v2/keys`` use.
     """
-    return Response(status, JSON + extra, message_json(text))
+    return Response(status, JSON + extra, message_json(text), incident=incident)
 
 
 def moved_permanently(method: str, redirect: Redirect) -> Response:

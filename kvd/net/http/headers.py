@@ -15,6 +15,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from kvd.base.gocompat import strings
 from kvd.base.value_class import ValueClass
+from kvd.errors import Incident
 
 HOST: Final = re.compile(rb"[A-Za-z0-9!$%&()*+,\-.:;='\[\]_~]*")
 """Matches a valid HTTP/1 ``Host`` value. HTTP/2 has no such restriction."""
@@ -48,12 +49,14 @@ class BadRequestError(Exception):
     Raised for a malformed or unsupported request. The server responds and closes.
 
     :ivar status: the status code and reason phrase, which is also the default body.
+    :ivar incident: the limit that the request has reached, if any.
     """
 
     def __init__(self, status: str, body: str = "") -> None:
         super().__init__(status)
         self.status = status
         self.body = body or status
+        self.incident = Incident.FIXED_SIZE if status == HEADERS_TOO_LARGE else None
 
 
 class NotHttpError(BadRequestError):

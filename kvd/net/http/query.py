@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from kvd.base.gocompat import strings
-from kvd.errors import ErrorCode, RequestError
+from kvd.errors import ErrorCode, Incident, RequestError
+from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import Request
 
 FIELDS_MAX: Final = 1000
@@ -34,7 +35,8 @@ def form_fields(request: Request) -> dict[bytes, bytes]:
         found = parse_query_into(fields, request.query)
         problem = problem or found
     if problem:
-        raise RequestError(ErrorCode.INVALID_FORM, problem)
+        incident = Incident.V2_REQUEST_SIZE if problem == TOO_LARGE else None
+        raise RequestError(ErrorCode.INVALID_FORM, problem, incident=incident)
     return fields
 
 

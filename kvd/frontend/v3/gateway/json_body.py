@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from google.protobuf.descriptor import FieldDescriptor
 
+from kvd.errors import Incident
 from kvd.frontend.v3.calls import BadBodyError
 from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.store.protobuf.messages import Message
@@ -182,13 +183,13 @@ def extract_long_strings(data: bytes) -> Generator[None, None, JsonBody]:
             left = 8 * STEP_BYTES
             yield
     else:
-        raise BadBodyError("the JSON document has too many values")
+        raise _too_many_values_error()
     if rest + len(data) - kept > _REST_BYTES_MAX:
-        raise BadBodyError("the JSON document has too many values")
+        raise _too_many_values_error()
     parts.append(data[kept:])
     text = b"".join(parts)
     if sum(map(text.count, (b",", b"[", b"{"))) > _VALUES_MAX:
-        raise BadBodyError("the JSON document has too many values")
+        raise _too_many_values_error()
     return JsonBody(text, long_texts)
 
 
@@ -298,7 +299,7 @@ class _MessageBuilder:
         """Set the fields of a message, ignoring unknown names and ``null`` values."""
         self._messages += 1
         if self._messages > MESSAGES_MAX or depth > DEPTH_MAX:
-            raise BadBodyError("the JSON document has too many values")
+            raise _too_many_values_error()
         if not isinstance(document, dict):
             raise _type_error("an object")
         fields = _field_specs_by_name(message.DESCRIPTOR)
@@ -332,11 +333,15 @@ class _MessageBuilder:
     ) -> None:
         if field.read is not None:
             if len(given) > MESSAGES_MAX:
-                raise BadBodyError("the JSON document has too many values")
+                raise _too_many_values_error()
             values.extend([field.read(item) for item in given])
             return
         for item in given:
             self.fill_message(values.add(), item, depth + 1)
+
+
+def _too_many_values_error() -> BadBodyError:
+    return BadBodyError("the JSON document has too many values", Incident.FIXED_SIZE)
 
 
 def _type_error(kind: str) -> BadBodyError:

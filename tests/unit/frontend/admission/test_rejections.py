@@ -5,6 +5,7 @@ from twisted.internet.defer import execute
 from twisted.logger import formatEvent, globalLogPublisher
 
 from kvd.net.http2 import frames
+from kvd.net.tls.handshake import CROWDED_OUT
 from kvd.store.protobuf import messages as pb
 from tests.support.client_port import Client
 from tests.unit.frontend.admission.member import KIB, GrpcCall, response_of
@@ -70,8 +71,7 @@ def deep_path_over_http2(member):
 
 def aborted_handshake(member):
     port = member.service._tls.client
-    why = "too many concurrent handshakes (tls-handshakes-max)"
-    port._on_handshake_failed(f"{CLIENT}:5000", why)
+    port._on_handshake_failed(f"{CLIENT}:5000", CROWDED_OUT)
 
 
 def put_of(size):
@@ -207,7 +207,7 @@ def test_flood_from_many_addresses_fills_neither_log_nor_memory_and_hides_nothin
     warnings.clear()
     for number in range(5000):
         address = f"10.1.{number // 256}.{number % 256}"
-        member.admission.record_handshake_error(address, "too many connections")
+        member.admission.record_aborted_handshake(address)
     assert member.admission.events["rejected"] == 5000
     assert len(warnings) == 10
     assert "further such clients are not logged" in warnings[-1]
