@@ -56,6 +56,7 @@ _PARAMETERS: Final = (
     option("--name", "This member's name in --initial-cluster."),
     option("--initial-advertise-peer-urls", "Its peer URLs, for the start command."),
     option("--initial-cluster", "All members, if you restore on each of them."),
+    flag("--only-member", "Restore no other member; you will add them to this one."),
     option("--initial-cluster-token", "The same on all members, or omitted."),
     option("--initial-memory-map-size", "Ignored.", integer),
     flag("--mark-compacted", "Always in effect. Accepted for etcdutl compatibility."),
@@ -69,8 +70,9 @@ _EPILOG: Final = """
     the last writes of an etcd that was killed are only in its WAL.
 
     Restore the same SOURCE on every member of --initial-cluster, and start them all.
-    Without that flag, restore only one member, start it, and add the others. The first
-    start raises the revision above any that clients may hold, and compacts the history.
+    Or restore one member with --only-member, start it, and add the others. A member
+    that is configured with peers needs one of the two flags. The first start raises the
+    revision above any that clients may hold, and compacts the history.
 """
 
 
@@ -112,7 +114,8 @@ def run(context: Context) -> None:
         timeline = context.string_flag("timeline")
         backup = load(context, attrs.evolve(source, target=target, timeline=timeline))
         settings = StorageSettings(data_dir=data_dir, wal_dir=wal_dir)
-        create_data_dir(backup, settings, bump, cluster)
+        is_only = context.is_set("only-member")
+        create_data_dir(backup, settings, bump, cluster, is_only_member=is_only)
     except (ArchiveError, StorageError, UpgradeRequired) as error:
         raise CommandError(f"kvd: {error}") from None
     except OSError as error:
@@ -178,7 +181,8 @@ def _new_cluster(context: Context) -> NewCluster:
     """
     Return the cluster that the flags describe, which may list no member.
 
-    :raises CommandError: ``initial-cluster`` is invalid, or lacks this member.
+    :raises CommandError: ``initial-cluster`` is invalid, lacks this member, or
+        contradicts ``only-member``.
     """
     text, name = context.string_flag("initial-cluster"), context.string_flag("name")
     try:
@@ -188,6 +192,11 @@ def _new_cluster(context: Context) -> NewCluster:
     addresses = [parse_address(url) for urls in members.values() for url in urls]
     if len(set(addresses)) < len(addresses):
         raise CommandError("kvd: initial-cluster: each peer URL may appear only once")
+    if len(members) > 1 and context.is_set("only-member"):
+        raise CommandError(
+            "kvd: only-member: cannot be combined with an initial-cluster of several "
+            "members; omit one of the two"
+        )
     if len(members) > 1 and name not in members:
         raise CommandError(
             "kvd: name: expected this member's name in initial-cluster, one of "

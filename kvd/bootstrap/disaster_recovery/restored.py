@@ -18,6 +18,7 @@ from twisted.logger import Logger
 
 from kvd.base.completion import gather
 from kvd.bootstrap.agreement import LOG_INTERVAL_SECONDS, BootstrapAgreement
+from kvd.bootstrap.directories import storage_settings
 from kvd.bootstrap.disaster_recovery.force import (
     log_revision_bump,
     needs_bump,
@@ -184,6 +185,24 @@ class RestoredPeerCheck:
             self._on_waiting("the operator, because its peers run another cluster")
             _log.error("this restored member is waiting, because {why}", why=why)
         await deferLater(self._clock, _RETRY_SECONDS)
+
+
+def expects_peers(config: Config) -> bool:
+    """Return whether the options describe a cluster of more than this member."""
+    # With discovery, initial-cluster is empty.
+    return len(config.initial_cluster) != 1 or bool(config.autopilot_peers)
+
+
+def describe_lone_restore(config: Config) -> str:
+    """Return the error for a restore that each of several hosts may have repeated."""
+    return (
+        f"data-dir {storage_settings(config).data_dir}: the backup was restored "
+        "without --initial-cluster, but this member is configured with peers, so each "
+        "host would become a cluster of its own. Restore it again on every member, "
+        "with --name and --initial-cluster. Alternatively, restore it on this member "
+        "alone, with --only-member, and add the others "
+        "(docs/operations/disaster-recovery.rst, Restoring a cluster)"
+    )
 
 
 def configured_peers(config: Config) -> dict[str, tuple[str, ...]]:

@@ -115,7 +115,7 @@ class StartupArchives:
         key = load_key(config.backup_key_file)
         backup = load_backup(Source(config.restore_from, key, notify=self._notify))
         staged = attrs.evolve(storage_settings(config), data_dir=self._path("restore"))
-        create_data_dir(backup, staged)
+        create_data_dir(backup, staged, is_only_member=True)
         # A cluster at other addresses is a drill, unless the operator says otherwise.
         own = _addresses(config.initial_advertise_peer_urls)
         members = backup.state.cluster.members()

@@ -195,7 +195,7 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
 
     # Restore the whole cluster from the backup.
     run(operator, "mkdir old && mv etcd-?.kvd old")
-    run(operator, "kvd restore monday --data-dir etcd-1.kvd")
+    run(operator, "kvd restore monday --only-member --data-dir etcd-1.kvd")
     first = start_member(operator, 1)
     new_index, restored = content(operator, "12379")
     assert restored.items() <= nodes.items(), "all indexes are preserved"

@@ -72,6 +72,7 @@ ROWS = [
     if outcome != "Outcome"
 ]
 SETUPS = {}
+ONLY_MEMBER = (*KVD, "--only-member")
 RUN_KVD = "from kvd.cli.command import main; main()"
 RUN_EMBEDDED = """
 import sys
@@ -397,10 +398,16 @@ def backup(site):
     site.options["data-dir"] = str(site.other)
 
 
+@row("A restore without flags, and configured peers")
+def restored_without_flags(site):
+    site.list_peer()
+    site.restore(KVD, omit=MEMBER_OPTIONS)
+
+
 @row("A restore for one member, and a configured peer with another cluster")
 def both_restored_alone(site):
     restored_alone(site)
-    restore(KVD, site.snapshot, site.peer, omit=MEMBER_OPTIONS)
+    restore(ONLY_MEMBER, site.snapshot, site.peer, omit=MEMBER_OPTIONS)
     start_all([site.peer])
 
 
@@ -508,7 +515,7 @@ def restored_with_peer(site):
 @row("A restore for one member")
 def restored_alone(site):
     site.list_peer()
-    site.restore(KVD, omit=MEMBER_OPTIONS)
+    site.restore(ONLY_MEMBER, omit=MEMBER_OPTIONS)
 
 
 @row("A member's data")

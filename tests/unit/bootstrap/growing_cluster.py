@@ -83,6 +83,7 @@ class GrowingCluster(InMemoryCluster):
             chunks=chunks,
             identity=Identity(7, 8),
             random_bytes=Random(0).randbytes,
+            is_only_member=True,
         )
         self.start(self.first)
 

@@ -541,3 +541,11 @@ def test_help_names_the_value_of_each_recovery_target():
     assert restore.main(["--help"], streams) == 0
     for usage in ("--to-time TIME", "--to-revision NUMBER", "--timeline NAME"):
         assert usage in streams.out.getvalue()
+
+
+def test_only_member_contradicts_a_list_of_several_members(tmp_path):
+    streams = Streams(io.BytesIO(), io.StringIO(), io.StringIO())
+    members = "--initial-cluster=a=http://a:1,b=http://b:1"
+    flags = [f"--data-dir={tmp_path}", "--name=a", members, "--only-member"]
+    assert restore.main(["backup", *flags], streams) != 0
+    assert "only-member: cannot be combined" in streams.err.getvalue()

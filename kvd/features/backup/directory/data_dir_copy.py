@@ -139,6 +139,7 @@ def create_data_dir_from_snapshot(
     identity: Identity,
     random_bytes: Callable[[int], bytes],
     has_peers: bool = False,
+    is_only_member: bool = False,
 ) -> None:
     """
     Create a data directory from a snapshot, and mark it as restored.
@@ -147,6 +148,8 @@ def create_data_dir_from_snapshot(
     :param entries: the log after the snapshot, in the snapshot's term.
     :param has_peers: whether other members restore the same snapshot. The entries then
         stay uncommitted, because they differ among the members.
+    :param is_only_member: whether it is certain that none does, even if the member is
+        configured with peers.
     :raises StorageError: the directory is not empty or not writable. No files are left
         behind.
     """
@@ -154,6 +157,8 @@ def create_data_dir_from_snapshot(
     target.check_usable()
     with target.staging_directories():
         target.write_snapshot(meta, chunks, entries, identity, has_peers=has_peers)
+        if is_only_member:
+            target.record_only_member()
 
 
 class _BackupTarget:
@@ -270,6 +275,10 @@ class _BackupTarget:
         marker = restore_marker(identity, has_peers=has_peers)
         self._data.write_identity(identity, copy_marker=marker)
 
+    def record_only_member(self) -> None:
+        """Let the restored member start although it is configured with peers."""
+        self._data.record_only_member()
+
     def _write_wal(
         self,
         identity: Identity,
@@ -378,7 +387,7 @@ class _BackupTarget:
         data, disk = self._data, self._disk
         remove_files(disk, data.wal_dir, (WAL_SUFFIX, TEMPORARY))
         remove_files(disk, data.snap_dir, (SNAPSHOT_SUFFIX, TEMPORARY))
-        for path in (data.identity_path, data.origin_path):
+        for path in (data.identity_path, data.origin_path, data.only_member_path):
             disk.remove(path)
             disk.remove(path + TEMPORARY)
 

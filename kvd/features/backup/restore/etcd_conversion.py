@@ -29,6 +29,7 @@ from kvd.base.disk import Disk
 from kvd.base.process.allocator import malloc_trim
 from kvd.bootstrap.directories import storage_settings
 from kvd.bootstrap.disaster_recovery.high_water import HighWaterMark
+from kvd.bootstrap.disaster_recovery.restored import expects_peers
 from kvd.config import Config
 from kvd.errors import ConfigError, StorageError
 from kvd.features.backup.archive.replay import Progress
@@ -98,9 +99,7 @@ def _check(disk: Disk, data: DataDir, config: Config) -> NewCluster | None:
             "the earlier member; move that WAL's files away",
             path=data.wal_dir,
         )
-    # With discovery, initial-cluster is empty.
-    expects_peers = len(config.initial_cluster) != 1
-    if expects_peers and not (cluster.has_peers or config.force_new_cluster):
+    if expects_peers(config) and not (cluster.has_peers or config.force_new_cluster):
         raise ConfigError(
             f"data-dir {data.data_dir}: the snapshot was restored for a single member, "
             "but this member is configured with peers, so each host would become a "

@@ -250,6 +250,7 @@ def create_data_dir(
     bump_revision: int | None = None,
     cluster: NewCluster | None = None,
     *,
+    is_only_member: bool = False,
     disk: Disk | None = None,
     random_bytes: Callable[[int], bytes] = secrets.token_bytes,
     progress: Progress = lambda *_: None,
@@ -261,6 +262,8 @@ def create_data_dir(
     :param bump_revision: the revisions to skip, or None to derive them from the age.
     :param cluster: if it has several members, they replace those of ``backup.state``.
         Otherwise, the first start makes this member the only one.
+    :param is_only_member: no other member is restored, so this one may start although
+        it is configured with peers.
     :raises StorageError: a directory is not empty or not writable. No files remain.
     """
     # The new cluster's ID is a digest of the state. Copies of the same data may know
@@ -286,6 +289,7 @@ def create_data_dir(
         identity=identity,
         random_bytes=random_bytes,
         has_peers=cluster is not None and cluster.has_peers,
+        is_only_member=is_only_member,
     )
 
 

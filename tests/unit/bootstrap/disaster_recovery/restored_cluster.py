@@ -24,7 +24,7 @@ class RestoredCluster(GrowingCluster):
         wipe(self.first)
         self.first.options = {}
 
-    def restore(self, *hosts, backup=None, is_alone=False):
+    def restore(self, *hosts, backup=None, is_alone=False, has_flag=True):
         """Replace the data of the hosts, and leave them stopped."""
         for host in hosts:
             wipe(host)
@@ -35,6 +35,7 @@ class RestoredCluster(GrowingCluster):
                 LoadedBackup(state, HighWaterMark(), "a test"),
                 SETTINGS,
                 cluster=NewCluster.from_token(host.name, members, "token"),
+                is_only_member=is_alone and has_flag,
                 disk=host.disk,
             )
 

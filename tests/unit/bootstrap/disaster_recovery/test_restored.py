@@ -94,6 +94,27 @@ def test_member_that_is_restored_with_peers_needs_a_peer_port(cluster):
         cluster.start(cluster.first, listen_peer_urls=())
 
 
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"initial_cluster": (), "discovery_srv": "example.com"}],
+    ids=["listed peers", "discovery"],
+)
+def test_member_with_peers_does_not_start_on_a_restore_without_flags(cluster, options):
+    cluster.restore(cluster.first, is_alone=True, has_flag=False)
+    for _ in range(2):
+        with pytest.raises(ConfigError, match="with --only-member"):
+            cluster.start(cluster.first, **options)
+
+
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_restore_without_flags_starts_without_peers_or_with_force(cluster, is_forced):
+    first = cluster.first
+    cluster.restore(first, is_alone=True, has_flag=False)
+    peers = listed(*cluster.hosts) if is_forced else listed(first)
+    cluster.start(first, initial_cluster=peers, force_new_cluster=is_forced)
+    assert cluster.result_of(cluster.at(first).get("/old")).node.value == "value"
+
+
 def test_members_that_were_each_restored_alone_wait_for_each_other(cluster, log):
     cluster.restore(*cluster.hosts, is_alone=True)
     assert cluster.run(*cluster.hosts, seconds=5) == []
