@@ -156,6 +156,9 @@ class SimulatedDisk:
             return b"%020d" % id(self._directories[path])
         return b"%020d" % id(self._find_inode(path))
 
+    def birth_time_ns(self, path: str) -> int:  # noqa: ARG002 -- times are not simulated
+        return 0
+
     def exists(self, path: str) -> bool:
         self._raise_if_powered_off()
         directory, name = _split_path(path)
@@ -212,6 +215,9 @@ class SimulatedDisk:
         self._raise_if_powered_off()
         self._find_directory(directory, directory)
         return _FREE_BYTES
+
+    def total_bytes(self, directory: str) -> int:  # noqa: ARG002 -- it has no fixed size
+        return 0
 
     def file_system_id(self, directory: str) -> int:  # noqa: ARG002 -- there is only one
         return 0

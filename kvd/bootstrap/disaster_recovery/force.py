@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import attrs
@@ -22,6 +23,7 @@ from kvd.errors import ConfigError, StorageError
 from kvd.raft.dispatch import TERM_FIRST_MAX
 from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.replica.apply import revision_bump
+from kvd.replica.apply.request import EntryRequest
 from kvd.replica.node.node import Node
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.open import OpenedStorage, RecoveredState
@@ -87,8 +89,28 @@ async def force_new_cluster(
     mark = read_high_water_mark(recovered, config)
     requests = []
     if needs_bump(recovered, cluster):
-        bodies = _encode_bumps(mark, cluster, time_ns)
+        bodies = encode_bumps(mark, cluster, time_ns)
         requests = revision_bump_requests(cluster, bodies, time_ns)
+    log = await commit_without_vote(opened, identity, changes, requests, time_ns)
+    await opened.persistence.reset_directory_identity()
+    if recovered.copy_marker is not None:
+        await opened.persistence.clear_copy_marker()
+    if config.force_new_cluster:
+        await opened.persistence.record_forced_start()
+    log_revision_bump(mark.increment != 0)
+    _log_new_membership(recovered, changes, names, cluster)
+    return log
+
+
+async def commit_without_vote(
+    opened: OpenedStorage,
+    identity: Identity,
+    changes: Sequence[ConfigChange],
+    requests: Sequence[EntryRequest],
+    time_ns: int,
+) -> InitialLog:
+    """Append entries that leave this member the only voter, and commit the log."""
+    recovered = opened.recovered
     hard_state, entries = recovered.hard_state, recovered.entries
     snapshot_index = recovered.snapshot.index if recovered.snapshot is not None else 0
     last_index = entries[-1].index if entries else snapshot_index
@@ -105,19 +127,12 @@ async def force_new_cluster(
         )
         await opened.persistence.save(hard_state, added, None)
         entries += added
-    await opened.persistence.reset_directory_identity()
-    if recovered.copy_marker is not None:
-        await opened.persistence.clear_copy_marker()
-    if config.force_new_cluster:
-        await opened.persistence.record_forced_start()
-    log_revision_bump(mark.increment != 0)
-    _log_new_membership(recovered, changes, names, cluster)
     return InitialLog(
         hard_state=hard_state, snapshot=recovered.snapshot, entries=entries
     )
 
 
-def _encode_bumps(
+def encode_bumps(
     mark: HighWaterMark, cluster: ClusterMachine, time_ns: int
 ) -> list[bytes]:
     """Return the bump that the mark calls for, and one to the shared ceiling if due."""

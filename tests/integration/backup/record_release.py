@@ -48,7 +48,8 @@ class Recorder(Server):
         until(lambda: log_line in self.log_tail())
 
     def pack(self, name, *paths):
-        command = ["tar", "-czf", DATA / f"{name}.tar.gz", *paths]
+        # As after a move, the unpacked member must keep its history.
+        command = ["tar", "--exclude=born", "-czf", DATA / f"{name}.tar.gz", *paths]
         subprocess.run(command, cwd=self.location.directory, check=True)
 
     def write_snapshot_and_wal(self):

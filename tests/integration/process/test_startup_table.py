@@ -486,7 +486,7 @@ def restored_before_peer(site):
     site.restore(KVD)
 
 
-@row("A restore or force-new-cluster, and an implausible clock")
+@row("A restore, a copy or force-new-cluster, and an implausible clock")
 def restored_in_1970(site):
     site.restore(KVD)
     site.use_script(f"import time; time.time_ns = lambda: 0; {RUN_KVD}")
@@ -516,6 +516,12 @@ def restored_with_peer(site):
 def restored_alone(site):
     site.list_peer()
     site.restore(ONLY_MEMBER, omit=MEMBER_OPTIONS)
+
+
+@row("A copy of the data of a cluster's only voter")
+def copied(site):
+    site.run_once()
+    site.options["data-dir"] = str(shutil.copytree(site.data, site.other))
 
 
 @row("A member's data")

@@ -13,13 +13,18 @@ from kvd.replica.apply.revision_bump import (
     encode_bump,
     encode_bump_to_shared_ceiling,
     follow_import,
+    keeping_archive,
     revisions_in,
 )
 from kvd.store.membership.codec import (
     encode_feature_level_request,
     encode_publish_request,
 )
-from kvd.store.membership.feature_level import REVISION_BUMP, REVISION_CEILING
+from kvd.store.membership.feature_level import (
+    BUMP_OF_A_COPY,
+    REVISION_BUMP,
+    REVISION_CEILING,
+)
 from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import IncrementalApply, run_to_completion
@@ -141,3 +146,24 @@ def test_bump_to_the_shared_ceiling_is_needed_only_below_it(offset, year, is_nee
     ceiling = SHARED_CEILING_OFFSET + revisions_in(time_ns)
     expected = encode_bump(minimum=ceiling - 1, increment=1) if is_needed else b""
     assert encode_bump_to_shared_ceiling(time_ns, cluster) == expected
+
+
+@pytest.mark.parametrize("use_ceiling", [False, True])
+@pytest.mark.parametrize("keeps_archive", [False, True])
+def test_only_the_bump_of_a_copy_keeps_the_archive_claims(use_ceiling, keeps_archive):
+    machines, v3 = member(BUMP_OF_A_COPY)
+    machines.cluster.archive_claims = ("claim",)
+    body = encode_bump(minimum=0, increment=100, use_ceiling=use_ceiling)
+    result = machines.request(NAME, keeping_archive(body) if keeps_archive else body)
+    assert run_to_completion(result.value.steps) is None
+    assert bool(machines.cluster.archive_claims) == keeps_archive
+    assert (v3.revision > 102) == use_ceiling
+
+
+def test_bump_of_a_copy_has_no_effect_below_its_feature_level():
+    machines, v3 = member(BUMP_OF_A_COPY - 1)
+    result = machines.request(
+        NAME, keeping_archive(encode_bump(minimum=0, increment=9))
+    )
+    assert isinstance(run_to_completion(result.value.steps), RequestError)
+    assert v3.revision == 2

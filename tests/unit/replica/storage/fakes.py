@@ -281,6 +281,9 @@ class FakeDisk:
     def file_id(self, path):
         return b"%020d" % id(self.inode(path))
 
+    def birth_time_ns(self, path):
+        return 0
+
     def exists(self, path):
         parent, _, name = path.rpartition("/")
         return parent in self.directories and name in self.directories[parent].names
@@ -314,6 +317,9 @@ class FakeDisk:
             inode.data += b"4242\n"
             directory.change({name: inode})
         return FakeLock(self, path)
+
+    def total_bytes(self, directory):
+        return 0
 
     def file_system_id(self, directory):
         return int(not directory.startswith(DATA_DIR))

@@ -226,3 +226,10 @@ def test_directory_id_file_is_text_and_any_corruption_is_detected():
         StorageError, match="/data/member/folder: the file with the data directory's ID"
     ):
         machine.do(machine.persistence.directory_identity())
+
+
+def test_record_of_the_only_restored_member_survives_a_restart():
+    machine = StorageFixture().open()
+    assert not machine.do(machine.persistence.is_only_member())
+    DataDir(machine.disk, machine.settings).record_only_member()
+    assert machine.do(machine.reopen().persistence.is_only_member())

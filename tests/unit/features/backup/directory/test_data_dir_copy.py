@@ -17,7 +17,7 @@ from kvd.features.backup.directory.data_dir_copy import (
 )
 from kvd.replica.storage import contents as contents_module
 from kvd.replica.storage.contents import read_contents
-from kvd.replica.storage.data_dir import Identity, StorageSettings
+from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
 from kvd.replica.storage.live_view import LiveDataDirView
 from kvd.replica.storage.records import SEGMENT_HEADER_BYTES
 from kvd.replica.storage.recovery import DataKind
@@ -658,3 +658,24 @@ def test_wal_directory_that_would_hold_the_data_directory_is_rejected():
     with pytest.raises(StorageError, match="needs a directory of its own"):
         back_up_machine(machine, wal="/backups")
     assert not machine.disk.exists(TARGET)
+
+
+@pytest.mark.parametrize("is_only_member", [False, True])
+def test_only_the_last_restore_decides_whether_it_is_the_only_member(is_only_member):
+    machine = StorageFixture()
+    interrupted = DataDir(
+        machine.disk, StorageSettings(data_dir=f"{TARGET}.unfinished")
+    )
+    machine.disk.make_directory(interrupted.member_dir)
+    interrupted.record_only_member()
+    create_data_dir_from_snapshot(
+        machine.disk,
+        StorageSettings(data_dir=TARGET),
+        meta=meta_at(5, 2),
+        chunks=[b"state"],
+        identity=NEW,
+        random_bytes=os.urandom,
+        is_only_member=is_only_member,
+    )
+    data = DataDir(machine.disk, StorageSettings(data_dir=TARGET))
+    assert data.is_only_member() == is_only_member
