@@ -20,7 +20,7 @@ class Report(NamedTuple):
     What a member reports about itself.
 
     :ivar quota_bytes: its explicit or derived quota.
-    :ivar peak_bytes: the largest store that its disk has sustained since it started.
+    :ivar peak_bytes: the largest store that its disk has ever sustained.
     :ivar disk_bytes: the store that its disk sustains now.
     """
 
