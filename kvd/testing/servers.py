@@ -124,6 +124,8 @@ class Server:
             for name, value in os.environ.items()
             if not name.startswith(("ETCD_", "KVD_"))
         }
+        # A test must not leave a note of its mount point in the user's home directory.
+        environment["XDG_STATE_HOME"] = str(self.location.directory.absolute())
         self._process = self._new_process(file, environment)
 
     def _new_process(

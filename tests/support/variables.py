@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import atexit
 import json
 import os
 import re
+import shutil
+import tempfile
 
 # The variables of kvd, etcd and their tools, of S3 clients, of systemd, and those that
 # change the look of a program's output.
@@ -26,6 +29,9 @@ def remove_user_settings() -> None:
             del os.environ[name]
     os.environ.setdefault(_SAVED_PROXIES, json.dumps(proxies))
     os.environ["TERM"] = "xterm"  # A dumb terminal gets no progress bars.
+    # Members would otherwise record their mount points in the user's home directory.
+    os.environ["XDG_STATE_HOME"] = state = tempfile.mkdtemp(prefix="kvd-state-")
+    atexit.register(shutil.rmtree, state, ignore_errors=True)
 
 
 def download_environment() -> dict[str, str]:

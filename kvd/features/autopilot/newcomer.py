@@ -11,7 +11,8 @@ at the same moment. In doubt, the process waits and says why:
 
 * Each data directory has a random *directory ID*. The process proposes a *bootstrap
   list* of member IDs and directory IDs only if every initial member responds, and no
-  peer has reported data since this process started (safety rule 1).
+  peer has reported data since this process started, or a disk that is not mounted
+  (safety rule 1).
 * It writes that list to disk before it reports it, and then proposes no list with other
   members, even after a crash. It bootstraps once all members report the same list, or
   once a member that has bootstrapped lists this very directory (rule 2). A replaced
@@ -70,6 +71,14 @@ def describe_missing_leader(survey: SurveyResult) -> str:
         "If the cluster has lost its quorum, start the missing members or follow "
         "docs/operations/disaster-recovery.rst, Majority failure"
     )
+
+
+def _describe_missing_disk(reports: Iterable[StatusReport]) -> str:
+    """Return why one of these processes may only look empty, or "" if none does."""
+    for report in reports:
+        if report.why_not_new and not report.record.is_read_replica:
+            return f"{report.record.name} may have data: {report.why_not_new}"
+    return ""
 
 
 def _derive_cluster_id(initial_members: InitialMembers) -> int:
@@ -207,6 +216,8 @@ class NewMemberStartup:
         if missing:
             why = "; ".join(survey.problems) or f"no response from {min(missing)}"
             return f"a restore needs all initial members: {why}"
+        if why := _describe_missing_disk(survey.reports):
+            return why
         # A StatefulSet gives a new configuration to its highest-numbered pod first.
         last = max(names, key=lambda name: (len(name), name))
         if self._config.name != last or self._config.read_replica:
@@ -285,6 +296,8 @@ class NewMemberStartup:
             return (
                 f"a new cluster needs all initial members: {'; '.join(survey.problems)}"
             )
+        if why := _describe_missing_disk(survey.reports):
+            return why
         # Without ``initial-cluster``, every process that responded counts as an initial
         # member, except for read replicas.
         found = survey.configured if config.initial_cluster else survey.reports

@@ -6,6 +6,7 @@ import shutil
 import sys
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from urllib.parse import quote
 from zlib import crc32
 
 import pytest
@@ -228,6 +229,12 @@ def hidden_data(site):
 @row("An empty directory, and options with which it cannot bootstrap or join")
 def unlisted_name(site):
     site.options["name"] = "stranger"
+
+
+@row("Older data under a mount point whose disk is missing")
+def older_data_under_mount_point(site):
+    site.run_once()
+    unmounted(site)
 
 
 @row("Files on which etcd has run")
@@ -532,6 +539,13 @@ def existing(site):
 @row("No data, and force-new-cluster")
 def forced_without_data(site):
     site.options["force-new-cluster"] = True
+
+
+@row("No cluster to join, and a mount point whose disk is missing")
+def unmounted(site):
+    notes = site.member.location.directory / "kvd/mounts"
+    notes.mkdir(parents=True)
+    (notes / quote(str(site.data.resolve()), safe="")).touch()
 
 
 @row("Discovery, and a cluster that is full")

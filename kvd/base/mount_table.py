@@ -1,0 +1,81 @@
+"""Reads which file systems are mounted, and which ``/etc/fstab`` lists."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final, NamedTuple
+
+_VOLATILE_TYPES: Final = frozenset({"tmpfs", "ramfs", "overlay", "swap"})
+_ESCAPE: Final = re.compile(rb"\\([0-3][0-7]{2})")
+
+
+class Mount(NamedTuple):
+    """
+    A line of ``/proc/self/mountinfo``.
+
+    :ivar device: the major and minor number.
+    :ivar root: the directory of the file system that appears at ``point``.
+    :ivar is_durable: False if the files are lost at a reboot, or with their container.
+    """
+
+    point: Path
+    device: bytes
+    root: Path
+    is_durable: bool
+
+
+def read_mounts(path: str) -> dict[Path, Mount]:
+    """
+    Return the mounts in a ``mountinfo`` file by mount point, or none if it is missing.
+
+    A bind mount of a directory onto itself is omitted. systemd creates one for each of
+    a unit's ``ReadWritePaths``, whether or not a disk is mounted there.
+    """
+    mounts, parents = {}, {}
+    for number, parent, device, root, point, *rest in _read_fields(path):
+        kind = os.fsdecode(rest[rest.index(b"-") + 1])
+        is_durable = kind not in _VOLATILE_TYPES
+        mounts[number] = Mount(_to_path(point), device, _to_path(root), is_durable)
+        parents[number] = parent
+    return {
+        mount.point: mount
+        for number, mount in mounts.items()
+        if number == parents[number]
+        or not _is_self_bind(mount, mounts.get(parents[number]))
+    }
+
+
+def read_fstab(path: str) -> set[Path]:
+    """Return the mount points of the durable file systems in an ``fstab`` file."""
+    return {
+        _to_path(fields[1])
+        for fields in _read_fields(path)
+        if len(fields) > 2
+        and not fields[0].startswith(b"#")
+        and os.fsdecode(fields[2]) not in _VOLATILE_TYPES
+    }
+
+
+def _is_self_bind(mount: Mount, parent: Mount | None) -> bool:
+    return (
+        parent is not None
+        and mount.device == parent.device
+        and mount.point.is_relative_to(parent.point)
+        and mount.root == parent.root / mount.point.relative_to(parent.point)
+    )
+
+
+def _read_fields(path: str) -> Iterator[list[bytes]]:
+    try:
+        lines = Path(path).read_bytes().splitlines()
+    except OSError:
+        lines = []
+    return (line.split() for line in lines)
+
+
+def _to_path(field: bytes) -> Path:
+    """Decode a path in which octal escapes stand for spaces and backslashes."""
+    return Path(os.fsdecode(_ESCAPE.sub(lambda it: bytes([int(it[1], 8)]), field)))

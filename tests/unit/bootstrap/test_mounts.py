@@ -1,0 +1,195 @@
+"""A member notices that the disk of its data directory is not mounted."""
+
+import os
+import pwd
+import shutil
+from types import SimpleNamespace
+
+import pytest
+
+from kvd.bootstrap.mounts import MountCheck, find_notes_directory
+from kvd.errors import ConfigError
+
+
+class Machine:
+    """A directory tree with its own ``fstab`` and ``mountinfo``."""
+
+    def __init__(self, root):
+        self.root = root
+        self.disk = root / "my disk"
+        self.data = self.disk / "kvd"
+        self.notes = root / "home/mounts"
+        self.unmount_all()
+
+    def unmount_all(self):
+        self._lines = ["1 1 8:1 / / rw shared:1 - ext4 /dev/sda1 rw"]
+
+    def mount(self, point, device="8:2", kind="ext4", root="/", parent=1):
+        number = len(self._lines) + 1
+        fields = f"{number} {parent} {device} {escape(root)} {escape(point)}"
+        self._lines.append(f"{fields} rw - {kind} none rw")
+
+    def list_in_fstab(self, point, kind="ext4", device="/dev/sdb"):
+        (self.root / "fstab").write_text(f"\n{device} {escape(point)}/ {kind} nofail\n")
+
+    def check(self, data=None):
+        (self.root / "mountinfo").write_text("\n".join(self._lines))
+        files = (str(self.root / name) for name in ("fstab", "mountinfo"))
+        return MountCheck(str(data or self.data), self.notes, *files)
+
+    def run_on_disk(self, **mount):
+        """Run a member on the mounted disk, and boot again without that disk."""
+        self.mount(self.disk, **mount)
+        self.check().remember()
+        self.unmount_all()
+
+
+def escape(path):
+    return str(path).replace(" ", r"\040")
+
+
+@pytest.fixture
+def machine(tmp_path):
+    return Machine(tmp_path.resolve())
+
+
+def test_mount_in_fstab_is_expected(machine):
+    machine.list_in_fstab(machine.disk)
+    assert f"remove {machine.disk} from" in machine.check().why_not_new()
+    machine.mount(machine.disk)
+    assert not machine.check().why_not_new()
+
+
+def test_mount_under_which_a_member_ran_is_expected_until_its_note_is_deleted(machine):
+    machine.run_on_disk()
+    (note,) = machine.notes.iterdir()
+    assert machine.check().why_not_new().endswith(f"delete {note}")
+    note.unlink()
+    assert not machine.check().why_not_new()
+
+
+def test_error_names_both_the_line_and_the_note(machine):
+    machine.run_on_disk()
+    machine.list_in_fstab(machine.disk)
+    assert "fstab and delete" in machine.check().why_not_new()
+
+
+@pytest.mark.parametrize("listed", ["link", "my disk"])
+def test_symbolic_link_does_not_hide_a_missing_mount(machine, listed):
+    (machine.root / "link").symlink_to(machine.disk)
+    machine.list_in_fstab(machine.root / listed)
+    data = machine.root / "link/kvd"
+    assert machine.check(data).why_not_new()
+    machine.mount(machine.disk)
+    assert not machine.check(data).why_not_new()
+
+
+def test_read_write_path_of_a_systemd_unit_is_not_taken_for_the_disk(machine):
+    machine.mount(machine.disk)
+    machine.mount(machine.data, root="/kvd", parent=2)
+    machine.check().remember()
+    assert not machine.check().why_not_new()
+    machine.unmount_all()
+    machine.mount(machine.data, device="8:1", root=machine.data)
+    assert f"{machine.disk} is not mounted" in machine.check().why_not_new()
+
+
+def test_bind_mount_in_fstab_counts_as_mounted(machine):
+    machine.list_in_fstab(machine.disk, kind="none", device="/srv")
+    machine.mount(machine.disk, device="8:1", root="/srv")
+    assert not machine.check().why_not_new()
+
+
+def test_replaced_disk_and_second_directory_may_start_empty(machine):
+    machine.run_on_disk()
+    assert not machine.check(machine.root / "clone/kvd").why_not_new()
+    machine.mount(machine.disk, device="8:3")
+    assert not machine.check().why_not_new()
+    assert not machine.check(machine.disk / "second").why_not_new()
+
+
+def test_disk_of_its_own_below_a_stale_fstab_line_may_start_empty(machine):
+    machine.list_in_fstab(machine.disk)
+    machine.mount(machine.data)
+    assert not machine.check().why_not_new()
+
+
+@pytest.mark.parametrize("line", [{"kind": "tmpfs"}, {"device": "#/dev/sdb"}])
+def test_comments_and_volatile_mounts_in_fstab_are_not_expected(machine, line):
+    machine.list_in_fstab(machine.disk, **line)
+    assert not machine.check().why_not_new()
+
+
+@pytest.mark.parametrize(
+    "mount", [{"kind": "tmpfs"}, {"device": "8:1", "root": "/srv"}]
+)
+def test_volatile_disk_and_root_disk_get_no_note(machine, mount):
+    machine.run_on_disk(**mount)
+    assert not machine.notes.exists()
+
+
+def test_disk_that_holds_the_home_directory_gets_no_note(machine):
+    machine.notes = machine.disk / "home/mounts"
+    machine.run_on_disk()
+    assert not machine.notes.exists()
+
+
+@pytest.mark.parametrize("has_home", [False, True])
+def test_missing_or_unwritable_home_only_disables_the_notes(machine, has_home):
+    machine.notes.parent.touch()
+    if not has_home:
+        machine.notes = None
+    machine.run_on_disk()
+    assert not machine.check().why_not_new()
+
+
+def test_machine_without_a_mount_table_is_not_checked(machine):
+    machine.list_in_fstab(machine.disk)
+    check = machine.check()
+    (machine.root / "mountinfo").unlink()
+    check.remember()
+    assert not check.why_not_new()
+
+
+@pytest.mark.parametrize("is_moved_back", [False, True])
+def test_data_under_the_mount_point_is_rejected_if_the_disk_was_used_since(
+    machine, is_moved_back
+):
+    (machine.data / "member").mkdir(parents=True)
+    (machine.data / "member/identity").touch()
+    machine.run_on_disk()
+    (note,) = machine.notes.iterdir()
+    used_ns = (machine.data / "member").stat().st_ctime_ns + (
+        -1
+    ) ** is_moved_back * 10**9
+    os.utime(note, ns=(used_ns, used_ns))
+    if not is_moved_back:
+        with pytest.raises(ConfigError, match="older data instead, delete"):
+            machine.check().why_not_new()
+        shutil.rmtree(machine.data)
+    assert "is not mounted" in machine.check().why_not_new()
+
+
+@pytest.fixture
+def homes(tmp_path, monkeypatch):
+    """Give the variables and the password database different directories."""
+    monkeypatch.setenv("XDG_STATE_HOME", f"{tmp_path}/state")
+    monkeypatch.setenv("HOME", f"{tmp_path}/home")
+    account = SimpleNamespace(pw_dir=f"{tmp_path}/account")
+    monkeypatch.setattr(pwd, "getpwuid", lambda _: account)
+    return tmp_path
+
+
+def test_notes_follow_the_variables_and_then_the_account(homes, monkeypatch):
+    assert find_notes_directory() == homes / "state/kvd/mounts"
+    monkeypatch.setenv("XDG_STATE_HOME", "relative")
+    assert find_notes_directory() == homes / "home/.local/state/kvd/mounts"
+    monkeypatch.setenv("HOME", "/nonexistent")
+    assert find_notes_directory() == homes / "account/.local/state/kvd/mounts"
+
+
+@pytest.mark.usefixtures("homes")
+def test_member_that_has_changed_its_user_leaves_other_homes_alone(monkeypatch):
+    other = os.geteuid() + 1
+    monkeypatch.setattr(os, "geteuid", lambda: other)
+    assert find_notes_directory() is None
