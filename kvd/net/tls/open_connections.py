@@ -9,6 +9,9 @@ A resumed session has only its leaf certificate. The CAs of earlier handshakes a
 therefore remembered, and the chains are rebuilt from those.
 """
 
+# Relax mypy, because Twisted has no type annotations for its TLS transport.
+# mypy: allow-untyped-calls
+
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
@@ -56,7 +59,7 @@ class OpenConnections:
         for transport in list(self._transports):
             if rejection := _rejection(transport, recheck):
                 self._transports.discard(transport)
-                transport.abortConnection()  # type: ignore[no-untyped-call]
+                transport.abortConnection()
             yield rejection
 
 
@@ -65,7 +68,9 @@ def _rejection(
 ) -> str:
     """Return why to close a connection, or "" if it is trusted or already closed."""
     connection = cast(VerifiedConnection | None, transport.getHandle())
-    leaf = connection and connection.get_peer_certificate(as_cryptography=True)
+    if connection is None:
+        return ""
+    leaf = connection.get_peer_certificate(as_cryptography=True)
     if leaf is None or not (reason := recheck(leaf)):
         return ""
     return f"certificate of {display_name(leaf)}: {reason}"
