@@ -30,12 +30,14 @@ _REREAD_SECONDS: Final = 0.001
 _REREADS_MAX: Final = 3
 _BATCHED_RESPONSES_MAX: Final = 16
 _READABLE: Final = 1  # the value of select.EPOLLIN
+_HUNG_UP: Final = 0x2000  # the value of select.EPOLLRDHUP, which a reset also sets
 
 
 class PolledConnection(Protocol):
     """A transport that a poll set drives. ``PolledServer`` implements it."""
 
     def read_now(self) -> bool: ...
+    def has_abandoned_input(self) -> bool: ...
     def write_now(self) -> None: ...
     def flush_batched_response(self) -> None: ...
     def abortConnection(self) -> None: ...
@@ -104,7 +106,7 @@ class PollSet:
     def add_reader(self, connection: PolledConnection, descriptor: int) -> None:
         # Register the socket with epoll first, so that nothing needs to be undone if
         # that fails.
-        self._poller.register(descriptor, _READABLE)
+        self._poller.register(descriptor, _READABLE | _HUNG_UP)
         if not self._read:
             self._reactor.addReader(self)
         self._read[descriptor] = connection
@@ -188,13 +190,15 @@ class PollSet:
         until = now + self._read_seconds
         self._is_reading = True
         while readable:
-            descriptor, _ = readable.pop()
+            descriptor, events = readable.pop()
             connection = self._read.get(descriptor)
             if connection is None:
                 # The connection was closed while an earlier event was being handled.
                 continue
             try:
-                if connection.read_now():
+                if events & _HUNG_UP and connection.has_abandoned_input():
+                    connection.abortConnection()
+                elif connection.read_now():
                     self._read_again(descriptor, now + _REREAD_SECONDS)
             except BaseException:  # noqa: BLE001 -- isolate a protocol's bug
                 self._abort_after_error(

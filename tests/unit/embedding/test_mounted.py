@@ -304,9 +304,14 @@ def test_client_disconnect_removes_its_watcher(stream):
 
 
 @pytest.mark.parametrize(
-    ("reason", "is_withdrawn"), [(ConnectionLost, True), (ConnectionDone, False)]
+    ("reason", "seconds", "is_withdrawn"),
+    [
+        (ConnectionLost, 0, True),
+        (ConnectionDone, 0.4, False),
+        (ConnectionDone, 1, True),
+    ],
 )
-def test_write_is_withdrawn_after_a_reset_but_not_after_a_close(reason, is_withdrawn):
+def test_write_survives_only_a_prompt_close(reason, seconds, is_withdrawn):
     outer = MountedMember()
     channel, _ = outer.connect()
     channel.dataReceived(
@@ -315,6 +320,7 @@ def test_write_is_withdrawn_after_a_reset_but_not_after_a_close(reason, is_withd
     )
     assert len(outer.member.proposals) == 1
     before = outer.port.v2.index
+    outer.web.reactor.advance(seconds)
     channel.connectionLost(Failure(reason()))
     outer.port.settle()
     assert outer.port.v2.index == before + (not is_withdrawn)
