@@ -36,21 +36,30 @@ def replace_file(disk: Disk, path: str, data: bytes) -> None:
 
 @contextmanager
 def atomic_writer(
-    disk: Disk, path: str, *, is_shared: bool = False
+    disk: Disk,
+    path: str,
+    *,
+    is_shared: bool = False,
+    temporary_name: str = "",
+    before_rename: Callable[[str], None] | None = None,
 ) -> Iterator[Callable[[bytes], None]]:
     """
     Yield a function that appends to a new file, which replaces ``path`` on success.
 
-    Only its owner can ever read the file. If the block raises, the file is removed.
+    Only its owner can read the new file. If the block raises, the file is removed.
 
     :param is_shared: whether other writers may use the directory. The temporary file
         then gets a random name. Otherwise it is ``path`` with ``.tmp`` appended, so
         that the next write removes what a crash has left.
+    :param temporary_name: an unused name for the temporary file, instead of those.
+    :param before_rename: called with the path of the complete temporary file. If it
+        raises, the file is removed.
     :raises OSError: the new content may not be durable.
     """
     directory = os.path.dirname(path) or os.curdir
-    if is_shared:
-        temporary = os.path.join(directory, f"tmp{os.urandom(8).hex()}{TEMPORARY}")
+    if is_shared or temporary_name:
+        name = temporary_name or f"tmp{os.urandom(8).hex()}{TEMPORARY}"
+        temporary = os.path.join(directory, name)
     else:
         temporary = path + TEMPORARY
         # Never reuse the file, which may be a link or be readable by others.
@@ -63,6 +72,8 @@ def atomic_writer(
             yield buffer.write
             buffer.flush()
             file.sync()
+        if before_rename is not None:
+            before_rename(temporary)
         disk.rename(temporary, path)
     except BaseException:
         with suppress(OSError):
