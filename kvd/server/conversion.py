@@ -60,12 +60,14 @@ class ConversionService(AsyncService):
         timer.clock = self._clock
         timer.start(PROGRESS_SECONDS, now=False)
         try:
-            await self._worker.call(
+            notes = await self._worker.call(
                 partial(convert, self._disk, self._config, self._record_progress)
             )
         finally:
             timer.stop()
             await self._worker.stop()
+        for note in notes:
+            self._log.warn("{note}", note=note)
         self._log.info(
             "converted the restored etcd snapshot; etcd's files are kept in {kept}, "
             "which you can delete once the cluster works",

@@ -117,6 +117,8 @@ def test_etcd_restores_a_kvd_snapshot(lone_servers, tmp_path):
     restored = single_member(Implementation.ETCD, tmp_path)
     before, after = CallSide(subject.port), CallSide(restored.port)
     fill(before)
+    # etcd must tolerate the bucket in which kvd saves its v2 data.
+    assert subject.fetch("/v2/keys/saved", "PUT", "value=too")[0] == 201
     file = tmp_path / "kvd.db"
     etcdctl(subject, "snapshot", "save", file)
     revision = etcdctl(subject, "snapshot", "status", file).split(", ")[1]

@@ -114,6 +114,8 @@ class StartupArchives:
         position = self._newest_position() if self._restores_backup_url else b""
         key = load_key(config.backup_key_file)
         backup = load_backup(Source(config.restore_from, key, notify=self._notify))
+        for note in backup.notes:
+            self._notify(note)
         staged = attrs.evolve(storage_settings(config), data_dir=self._path("restore"))
         create_data_dir(backup, staged, is_only_member=True)
         # A cluster at other addresses is a drill, unless the operator says otherwise.

@@ -1,4 +1,4 @@
-"""Exports the v3 state as an etcd database, for use with etcd's tools."""
+"""Exports the state as an etcd database, for use with etcd's tools."""
 
 from __future__ import annotations
 
@@ -10,12 +10,15 @@ from itertools import islice
 from typing import Final, TypeVar
 
 from kvd.store.bbolt.bolt_file import BoltFile, ItemBatches
+from kvd.store.bbolt.v2_bucket import export_v2_bucket
 from kvd.store.membership.codec import record_as_etcd_json
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.accounts import Grants, User, permission_messages
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf import messages as pb
+from kvd.store.v2.auth import AuthStore
+from kvd.store.v2.machine import V2
 
 COMPACTIONS: Final = (b"scheduledCompactRev", b"finishedCompactRev")
 """Keys in etcd's meta bucket for the last scheduled and last finished compaction."""
@@ -25,13 +28,19 @@ _T = TypeVar("_T")
 
 
 def export_database(
-    machine: V3, cluster: ClusterMachine, *, index: int, term: int
+    machine: V3,
+    cluster: ClusterMachine,
+    *,
+    index: int,
+    term: int,
+    v2: tuple[V2, AuthStore] | None = None,
 ) -> BoltFile:
     """
-    Capture the current v3 state as a lazily generated etcd database.
+    Capture the current state as a lazily generated etcd database.
 
     :param index: the index of the last applied Raft entry.
     :param term: the term of that entry.
+    :param v2: the v2 keys and accounts, which only kvd restores from the file.
     """
     accounts = machine.accounts
     alarms = [pb.AlarmMember(memberID=id_, alarm=kind) for id_, kind in machine.alarms]
@@ -57,8 +66,10 @@ def export_database(
     # Sorting all users and roles at once is fast enough, because their total size is
     # limited.
     users, roles = sorted(accounts.users.items()), sorted(accounts.roles.items())
+    v2_bucket = export_v2_bucket(*v2, machine.revision) if v2 else {}
     return BoltFile(
         {
+            **v2_bucket,
             b"alarm": _items_as_one_batch(
                 {item.SerializeToString(): b"" for item in alarms}
             ),

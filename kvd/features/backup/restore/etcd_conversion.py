@@ -56,12 +56,13 @@ KEPT: Final = "member.etcd"
 _COPY_BYTES: Final = 1 << 20
 
 
-def convert(disk: Disk, config: Config, progress: Progress) -> None:
+def convert(disk: Disk, config: Config, progress: Progress) -> tuple[str, ...]:
     """
     Convert a data directory, or finish a conversion that was interrupted.
 
     :param disk: must be backed by the real file system.
     :param progress: receives the MiB done in each step. It may raise to interrupt.
+    :returns: warnings for the operator.
     :raises ConfigError: starting could split the cluster. Nothing was written.
     :raises StorageError: the disk failed, or the directory is not the unused output of
         a restore. In the latter case, nothing was written.
@@ -69,6 +70,7 @@ def convert(disk: Disk, config: Config, progress: Progress) -> None:
     settings = storage_settings(config)
     data = DataDir(disk, settings)
     staging = StorageSettings(data_dir=f"{data.data_dir}/{STAGING}")
+    notes: tuple[str, ...] = ()
     try:
         _check(disk, data, config)  # Taking a lock creates a file.
         with ExitStack() as locks:
@@ -76,7 +78,7 @@ def convert(disk: Disk, config: Config, progress: Progress) -> None:
                 disk.make_directory(directory)
                 locks.callback(take_lock(disk, directory).release)
             if cluster := _check(disk, data, config):
-                _stage(disk, data, staging, cluster, progress)
+                notes = _stage(disk, data, staging, cluster, progress)
                 _keep_database(disk, data)
             if is_unconverted(disk, data.data_dir):
                 _install(disk, data, DataDir(disk, staging))
@@ -85,6 +87,7 @@ def convert(disk: Disk, config: Config, progress: Progress) -> None:
     # Free the converted state, which took twice what the member is about to load.
     gc.collect()
     malloc_trim()
+    return notes
 
 
 def _check(disk: Disk, data: DataDir, config: Config) -> NewCluster | None:
@@ -117,16 +120,17 @@ def _stage(
     staging: StorageSettings,
     cluster: NewCluster,
     progress: Progress,
-) -> None:
-    """Write kvd's files beside etcd's."""
+) -> tuple[str, ...]:
+    """Write kvd's files beside etcd's, and return warnings for the operator."""
     if disk.exists(staging.data_dir):
         shutil.rmtree(staging.data_dir)
     database = f"{data.data_dir}/{DATABASE}"
     with open(database, "rb") as file:
         # The restore has verified the checksum, and removed it.
-        state = load_etcd_snapshot(file, skip_checksum=True, progress=progress)
+        state, notes = load_etcd_snapshot(file, skip_checksum=True, progress=progress)
     backup = LoadedBackup(state, HighWaterMark.from_file(database), "the etcd snapshot")
     create_data_dir(backup, staging, cluster=cluster, disk=disk, progress=progress)
+    return notes
 
 
 def _keep_database(disk: Disk, data: DataDir) -> None:

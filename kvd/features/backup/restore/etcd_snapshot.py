@@ -1,4 +1,4 @@
-"""Loads the v3 data of an etcd snapshot or database file."""
+"""Loads an etcd snapshot or database file, including v2 data that kvd has added."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from kvd.features.backup.archive.replay import Progress, ReplayedState, with_pro
 from kvd.replica.apply.applier import Applier
 from kvd.store.bbolt.bolt_reader import BoltReader
 from kvd.store.bbolt.restore import database_to_snapshot
+from kvd.store.bbolt.v2_bucket import is_v2_bucket_outdated, restore_v2_bucket
 from kvd.store.membership.codec import dump_json, feature_level_as_json
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.snapshot import VERSION
-from kvd.store.state_machine import run_to_completion
+from kvd.store.state_machine import StateMachine, run_to_completion
 from kvd.store.v2.auth import AuthStore
 from kvd.store.v2.machine import V2
 
@@ -26,14 +27,19 @@ _CHUNK_BYTES: Final = 1 << 20
 # The size of an etcd database is a multiple of this. Any remainder in a snapshot file
 # is its checksum.
 _SECTOR_BYTES: Final = 512
+_OUTDATED_V2_DATA: Final = (
+    "ignoring the v2 keys and accounts in this snapshot, because etcd has changed its "
+    "v3 keys since kvd saved them; restore kvd's own snapshot to get them"
+)
 
 
 def load_etcd_snapshot(
     file: BinaryIO, *, skip_checksum: bool, progress: Progress = lambda *_: None
-) -> ReplayedState:
+) -> tuple[ReplayedState, tuple[str, ...]]:
     """
-    Load a non-empty file into a state without v2 data or members.
+    Load a non-empty file into a state without members.
 
+    :returns: the state, and warnings for the operator.
     :raises StorageError: the file is not a snapshot, is corrupt, or is in use.
     """
     try:
@@ -43,7 +49,8 @@ def load_etcd_snapshot(
             "the database is in use by a running etcd; take a snapshot with "
             "etcdctl snapshot save"
         ) from None
-    v3 = V3()
+    auth = AuthStore()
+    v2, v3 = V2(auth=auth), V3()
     with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         try:
             database = BoltReader(data)
@@ -55,13 +62,16 @@ def load_etcd_snapshot(
             database_to_snapshot(database), progress, "reading the database"
         )
         run_to_completion(v3.prepare_restore(version=VERSION, chunks=history))()
-    return _state_from_v3_store(v3, progress)
+        is_outdated = is_v2_bucket_outdated(database, v3.revision)
+        if not is_outdated:
+            restore_v2_bucket(database, [auth, v2])
+    state = _complete_state([auth, v2, v3], progress)
+    return state, (_OUTDATED_V2_DATA,) if is_outdated else ()
 
 
-def _state_from_v3_store(v3: V3, progress: Progress) -> ReplayedState:
-    """Wrap a v3 store in a complete member state, with empty v2 data and no members."""
-    auth = AuthStore()
-    applier = Applier([auth, V2(auth=auth), v3], _empty_cluster_state())
+def _complete_state(machines: list[StateMachine], progress: Progress) -> ReplayedState:
+    """Wrap the stores in a complete member state that has no members."""
+    applier = Applier(machines, _empty_cluster_state())
     applier.applied_index = 1
     # Serialize the state to a kvd snapshot and load it again, which also proves that a
     # member will be able to read the data.

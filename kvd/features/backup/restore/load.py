@@ -219,9 +219,9 @@ def _load_file(file: BinaryIO, source: Source) -> LoadedBackup:
     if not (first := next(chunks, b"")):
         raise StorageError("the file is empty")
     if not first.startswith(_SAVED):
-        state = load_etcd_snapshot(file, skip_checksum=source.skip_checksum)
+        state, notes = load_etcd_snapshot(file, skip_checksum=source.skip_checksum)
         mark = HighWaterMark.from_file(source.location)
-        return LoadedBackup(state, mark, "the etcd snapshot")
+        return LoadedBackup(state, mark, "the etcd snapshot", notes)
     header = _HEADER.match(first)
     if header is None or header[0] != _encode_header(time_ns := int(header[1])):
         raise StorageError("the backup is corrupt, or from a newer kvd release")
