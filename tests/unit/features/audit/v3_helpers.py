@@ -10,6 +10,7 @@ from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.protobuf.messages import (
     Request,
 )
+from kvd.store.v2.machine import V2
 from tests.support.audit_lines import AuditLines
 from tests.support.client_port import NOW_NS, Port
 from tests.support.service_context import service_context
@@ -38,6 +39,7 @@ class AuditedPort:
                 bcrypt_cost=4,
             ),
             cluster=port.cluster,
+            v2=V2(),
             users=port.auth,
             authenticate_root=port.site.roots.authenticate_root,
             checks=port.site.authorization._authentication._checks,

@@ -26,6 +26,7 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf.messages import METHODS, PutRequest, Request, TxnRequest
+from kvd.store.v2.machine import V2
 from tests.support.admission import step_clock
 from tests.support.audit_lines import AuditLines
 from tests.support.client_port import Port
@@ -140,6 +141,7 @@ class Member(Port):
                 quota_backend_bytes=0,
             ),
             cluster=self.member.cluster,
+            v2=V2(),
             users=self.auth,
             authenticate_root=lambda _value, _client: None,
             checks=PasswordChecks(threads=self.threads, running_max=4, waiting_max=9),
