@@ -9,7 +9,7 @@ from math import inf
 from kvd.frontend.grpc import requests
 from kvd.frontend.grpc.unary import UnaryMethod
 from kvd.frontend.v3.kv.reads import KeyReader
-from kvd.frontend.v3.watch.service import _OpenWatcher
+from kvd.frontend.v3.watch.watcher import OpenWatcher
 from kvd.net.admission.memory_ledger import MemoryLedger
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http.long_responses import BodyWriter
@@ -50,7 +50,7 @@ def _watcher_keeps_request() -> None:
         watcher.request = request
 
     requests._PADDING_BYTES_MAX = inf
-    _after(_OpenWatcher, "__init__", keep)
+    _after(OpenWatcher, "__init__", keep)
 
 
 def _limit_only_at_headers() -> None:

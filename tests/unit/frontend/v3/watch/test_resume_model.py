@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from kvd.frontend.v3.watch import responses, service
+from kvd.frontend.v3.watch import responses, shared
 from kvd.store.mvcc import history_skipper, machine, transaction
 from kvd.store.mvcc.intervals import contains, interval
 from kvd.store.protobuf import messages as pb
@@ -204,7 +204,7 @@ def test_resumed_watches_match_a_plain_scan_of_the_history(seed, monkeypatch):
         (machine, "GC_STEP_CHANGES", 1),
         (machine, "STEP_KEYS", 0),
         (transaction, "STEP_KEYS", 1),
-        (service, "SHORT_BYTES", 0),
+        (shared, "SHORT_BYTES", 0),
         (responses, "_BLOCK_EVENTS", 3),
         (responses, "CHUNK_BYTES", 100),
         (responses, "_STEP_EVENTS", 4),

@@ -12,7 +12,9 @@ from kvd.frontend.v3.calls import Caller, ChunkedMessage, encoded_size, join_chu
 from kvd.frontend.v3.long_responses import SHED_STREAM_ERROR
 from kvd.frontend.v3.watch import responses as watch_responses
 from kvd.frontend.v3.watch import service as watches
-from kvd.frontend.v3.watch.service import PROGRESS_SECONDS
+from kvd.frontend.v3.watch import shared
+from kvd.frontend.v3.watch import watcher as watcher_module
+from kvd.frontend.v3.watch.shared import PROGRESS_SECONDS
 from kvd.net.admission.principals import Flow, Principal
 from kvd.net.http.exchange import ClientIdentity
 from kvd.store.membership.feature_level import NEWEST, RESUMABLE_WATCHES
@@ -38,7 +40,8 @@ def _long_revisions(monkeypatch):
     """
     Lower the limits so that two changes take several reactor iterations to encode.
     """
-    monkeypatch.setattr(watches, "SHORT_CHANGES", 1)
+    monkeypatch.setattr(shared, "SHORT_CHANGES", 1)
+    monkeypatch.setattr(watcher_module, "SHORT_CHANGES", 1)
     monkeypatch.setattr(watch_responses, "_STEP_EVENTS", 1)
 
 
@@ -398,7 +401,7 @@ def test_noput_and_nodelete_filters_omit_events(harness):
 @pytest.fixture
 def _short_responses(monkeypatch):
     """Limit a response with several revisions to 100 bytes."""
-    monkeypatch.setattr(watches, "SHORT_BYTES", 50)
+    monkeypatch.setattr(shared, "SHORT_BYTES", 50)
     monkeypatch.setattr(watch_responses, "RESPONSE_BYTES", 100)
 
 
@@ -538,7 +541,9 @@ def test_later_watch_responses_do_not_overtake_a_large_one_being_encoded(harness
 def test_large_revision_is_filtered_incrementally(harness, monkeypatch):
     checks = []
     monkeypatch.setattr(
-        watches, "is_deletion", lambda item: checks.append(item) or is_deletion(item)
+        watcher_module,
+        "is_deletion",
+        lambda item: checks.append(item) or is_deletion(item),
     )
     harness.watch(b"a", b"\0", filters=["NOPUT"])
     harness.watch(b"a", b"\0", filters=["NODELETE"])
@@ -683,7 +688,7 @@ def test_repeated_internal_error_does_not_crash_the_member(harness, logged_failu
 def test_failed_encoding_of_a_large_revision_ends_the_call_and_its_backpressure(
     harness, logged_failures, monkeypatch
 ):
-    monkeypatch.setattr(watches, "split_into_responses", lambda *_: 1 // 0)
+    monkeypatch.setattr(watcher_module, "split_into_responses", lambda *_: 1 // 0)
     harness.watch(b"a", b"z")
     harness.put(b"a", b"b")
     harness.iterate()
@@ -756,16 +761,17 @@ def test_large_revision_is_not_copied_for_each_watcher(harness):
 @pytest.fixture
 def checks(monkeypatch):
     """Lower the batch size to two watchers, and record each check of a watcher."""
+    monkeypatch.setattr(shared, "WATCHER_BATCH_MAX", 2)
     monkeypatch.setattr(watches, "WATCHER_BATCH_MAX", 2)
     monkeypatch.setattr(watches, "FEW_WATCHERS", 2)
     counted = []
-    is_up_to_date = watches._OpenWatcher.is_up_to_date.fget
+    is_up_to_date = watcher_module.OpenWatcher.is_up_to_date.fget
 
     def look(watcher):
         counted.append(watcher.watch_id)
         return is_up_to_date(watcher)
 
-    monkeypatch.setattr(watches._OpenWatcher, "is_up_to_date", property(look))
+    monkeypatch.setattr(watcher_module.OpenWatcher, "is_up_to_date", property(look))
     return counted
 
 

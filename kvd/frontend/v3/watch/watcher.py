@@ -1,0 +1,398 @@
+"""
+One watcher of a watch call.
+
+A watcher has no event queue, only a position in the store's history. While its client
+keeps up, it receives changes as they are applied. Otherwise it falls behind, and later
+catches up by reading the history from its position.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Generator
+from math import inf
+from typing import Final, cast
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.frontend.v3.calls import (
+    Caller,
+    Encoded,
+    ResponseOutlet,
+)
+from kvd.frontend.v3.watch.responses import (
+    split_into_responses,
+)
+from kvd.frontend.v3.watch.shared import (
+    SHORT_CHANGES,
+    BaseCall,
+    BaseWatcher,
+    SharedState,
+)
+from kvd.net.admission.scheduler import STEP_BYTES
+from kvd.store.mvcc import rpc_errors
+from kvd.store.mvcc.intervals import FROM_KEY, Interval
+from kvd.store.mvcc.records import is_deletion
+from kvd.store.mvcc.rpc_errors import Rejection, Status
+from kvd.store.mvcc.watch_hub import Resumption
+from kvd.store.mvcc.watchers import FAILED, Watcher
+from kvd.store.protobuf.messages import (
+    WatchCreateRequest,
+    WatchResponse,
+    field_tag,
+)
+from kvd.store.protobuf.wire import varint
+
+_WATCH_ID: Final = field_tag(WatchResponse, "watch_id")
+
+_log: Final = Logger(__name__)
+
+
+class WatcherOwner(BaseCall):
+    """
+    What a watcher needs from the call to which it belongs.
+
+    :ivar waiting: the watchers that are paused because the client is not reading.
+    """
+
+    def __init__(
+        self, service: SharedState, outlet: ResponseOutlet, caller: Caller
+    ) -> None:
+        self.service: Final = service
+        self.outlet: Final = outlet
+        self.caller: Final = caller
+        self.flow: Final = service.scheduler.current_flow
+        self.waiting: dict[OpenWatcher, None] = {}
+
+    @abstractmethod
+    def send(self, response: WatchResponse, revision: int = -1) -> None:
+        """Send a response without events."""
+
+    @abstractmethod
+    def remove_watcher(self, watcher: OpenWatcher) -> None:
+        """Forget a watcher that has ended."""
+
+    @abstractmethod
+    def on_watcher_fell_behind(self) -> None:
+        """Note that a watcher is no longer up to date."""
+
+    @abstractmethod
+    def stop(self) -> None:
+        """End all watchers of the call."""
+
+    @abstractmethod
+    def fail(self) -> None:
+        """End the call after an internal error."""
+
+
+class OpenWatcher(BaseWatcher):
+    """
+    One watcher of a call, from its ``created`` response to its ``canceled`` response.
+
+    ::
+
+        streaming --> encoding a large revision in scheduler steps --> streaming
+           |  ^                  |
+           v  |                  v
+          paused until the client reads; then it catches up from the history
+
+    A watcher whose position is compacted is also paused, while scheduler steps try to
+    prove that it has lost no event. It then catches up, or is canceled.
+    """
+
+    def __init__(
+        self,
+        call: WatcherOwner,
+        watch_id: int,
+        request: WatchCreateRequest,
+        key_range: Interval,
+    ) -> None:
+        super().__init__(call.flow.principal)
+        self.watch_id: Final = watch_id
+        self._id_field = _WATCH_ID + varint(watch_id) if watch_id else b""
+        self.key_range: Final = key_range
+        self._call = call
+        self._service = call.service
+        self._previous = request.prev_kv
+        self._bytes_max = call.service.response_bytes_max if request.fragment else inf
+        # The event types that the client has filtered out: False for puts, True for
+        # deletions.
+        self._unwanted = frozenset([bool(change) for change in request.filters])
+        self._wants_progress = request.progress_notify
+        self._permissions_stamp = call.service.store.accounts.stamp
+        self._watcher: Watcher | None = None
+        self._encoding: Deferred[list[Encoded]] | None = None
+        self._proof: Deferred[Resumption | None] | None = None
+
+    def start(self, position: int) -> None:
+        """Start receiving changes from the revision ``position``."""
+        service, hub = self._service, self._service.store.watchers
+        owner = service.catch_up_owner(self.principal)
+        if self._wants_progress:
+            service.enable_progress_notify(self, position)
+        if position < hub.oldest_watchable_revision:
+            self._watcher = Watcher(
+                self.key_range,
+                position=position,
+                callback=self._on_changes,
+                owner=owner,
+            )
+            self._skip_compacted_history()
+        else:
+            self._watcher = hub.watch(
+                self.key_range,
+                position=position,
+                callback=self._on_changes,
+                owner=owner,
+            )
+            service.schedule_catch_up(owner, self._call.flow)
+
+    def resume(self) -> None:
+        """Resume receiving changes, now that the client is reading responses again."""
+        if self._watcher is None:
+            return
+        if self._encoding is not None:
+            self._call.waiting[self] = None
+            return
+        self._watcher.owner = owner = self._service.catch_up_owner(self.principal)
+        self._service.store.watchers.resume(self._watcher)
+        self._service.schedule_catch_up(owner, self._call.flow)
+
+    def end(self) -> None:
+        """Cancel the watcher and release its resources."""
+        if self._watcher is not None:
+            self._service.store.watchers.cancel(self._watcher)
+            self._watcher = None
+        self._service.backpressure.cancel(self._call.flow, self.resume)
+        encoding, self._encoding = self._encoding, None
+        if encoding is not None:
+            encoding.cancel()
+        proof, self._proof = self._proof, None
+        if proof is not None:
+            proof.cancel()
+        self._service.proofs.discard(self._call.flow, self)
+        self._call.remove_watcher(self)
+
+    def _cancel_as_compacted(self) -> None:
+        """
+        Cancel the watcher, and notify the client that its next revision was compacted.
+        """
+        self.end()
+        # Report the compact revision, from which the client can restart its watch.
+        first = self._service.store.watchers.oldest_watchable_revision
+        response = WatchResponse(
+            watch_id=self.watch_id, canceled=True, compact_revision=first
+        )
+        self._call.send(response, revision=0)
+
+    def _skip_compacted_history(self) -> None:
+        """Continue after the compacted revision if that loses no event, or cancel."""
+        service, position = self._service, cast(Watcher, self._watcher).position
+        if not service.store.watchers.is_auto_compacted(position):
+            self._cancel_as_compacted()
+            return
+        self._call.on_watcher_fell_behind()
+        service.proofs.add(self._call.flow, self)
+
+    def start_proof(self) -> None:
+        """Prove that no event was lost, in the connection's share of the CPU time."""
+        service, position = self._service, cast(Watcher, self._watcher).position
+        steps = service.store.watchers.prove_idle(self.key_range, position)
+        self._proof = service.scheduler.queue_generator(steps, self._call.flow)
+        self._proof.addCallback(self._on_proof_done).addErrback(self._on_proof_failed)
+
+    def _on_proof_done(self, resumption: Resumption | None) -> None:
+        self._proof = None
+        self._service.proofs.discard(self._call.flow, self)
+        if resumption is None:
+            self._cancel_as_compacted()
+            return
+        watcher, changes = cast(Watcher, self._watcher), resumption.changes
+        # A watcher that cannot send the changes is paused, and later repeats the proof.
+        if not changes or self._on_changes(changes, watcher.position):
+            watcher.position = resumption.position
+            self.resume()
+
+    def _on_proof_failed(self, failure: Failure) -> None:
+        if self._watcher is not None:
+            _log.failure("internal error while resuming a watcher", failure)
+            self._call.fail()
+
+    def _cancel_if_denied(self) -> bool:
+        """
+        Cancel the watcher if its user has lost read permission, and return whether it
+        did.
+        """
+        service, call = self._service, self._call
+        self._permissions_stamp = service.store.accounts.stamp
+        # Rebuild the create request for the permission check. A watcher keeps only its
+        # key range, because the rest of the request is not counted against the client's
+        # memory budget.
+        key, end = self.key_range
+        request = WatchCreateRequest(key=key, range_end=end or FROM_KEY)
+        rejection = service.authorization.recheck_permission(call.caller, request)
+        if rejection is None:
+            return False
+        if rejection is rpc_errors.LOG_IN_AGAIN:
+            # A token belongs to the stream, so the client needs a new stream.
+            call.stop()
+            call.outlet.end(rejection)
+            return True
+        self.end()
+        call.send(
+            WatchResponse(
+                watch_id=self.watch_id,
+                canceled=True,
+                cancel_reason=format_like_grpc_go(call.caller.explain(rejection)),
+            )
+        )
+        return True
+
+    @property
+    def has_ended(self) -> bool:
+        """True if the watcher is no longer registered with the store."""
+        return self._watcher is None
+
+    @property
+    def is_up_to_date(self) -> bool:
+        """True if the client was sent everything up to the store's revision."""
+        watcher, store = self._watcher, self._service.store
+        return (
+            watcher is not None
+            and self._encoding is None
+            and self not in self._call.waiting
+            and watcher.position <= store.revision + 1
+            and store.watchers.is_synced(watcher)
+        )
+
+    def send_progress(self) -> None:
+        """
+        Send a progress notification if the watcher is synced and the client is reading.
+        """
+        if self.is_up_to_date and not self._call.outlet.is_blocked:
+            self._call.send(WatchResponse(watch_id=self.watch_id))
+
+    def _on_changes(self, changes: list[bytes], revision: int) -> bool:
+        """
+        Deliver changes from the store; see :data:`kvd.store.mvcc.watchers.Callback`.
+
+        Never raises, so that an internal error ends this client's call instead of
+        stopping the member.
+        """
+        outlet = self._call.outlet
+        try:
+            if revision == FAILED:
+                self._call.fail()
+                return True
+            if not changes:
+                self._skip_compacted_history()
+                return True
+            if (
+                self._permissions_stamp is not self._service.store.accounts.stamp
+                and self._cancel_if_denied()
+            ):
+                return True
+            if outlet.is_blocked or self._encoding is not None:
+                self._call.waiting[self] = None
+                self._call.on_watcher_fell_behind()
+                return False
+            backpressure = self._service.backpressure
+            if backpressure.applies_to(self._call.flow):
+                backpressure.wait(self._call.flow, self.resume)
+                self._call.on_watcher_fell_behind()
+                return False
+            self._send(changes, revision)
+        except Exception:  # noqa: BLE001 -- a bug must not stop the member
+            _log.failure("internal error while sending events to a watcher")
+            self._call.fail()
+        return True
+
+    def _send(self, changes: list[bytes], revision: int) -> None:
+        service = self._service
+        if self._unwanted and len(changes) <= SHORT_CHANGES:
+            changes = [
+                change
+                for change in changes
+                if is_deletion(change) not in self._unwanted
+            ]
+            if not changes:
+                return
+        if self._wants_progress:
+            service.reset_idle_time(self)
+        events = service.encode_events(changes, previous=self._previous)
+        if events is not None:
+            service.events_sent += len(changes)
+            self._call.outlet.send(self._response_prefix(revision) + events)
+            return
+        self._call.on_watcher_fell_behind()
+        encoding = self._encode_large_changes(changes, revision)
+        # Protect the previous values (prev_kv) from compaction now, because a
+        # compaction may run before the first encoding step.
+        if self._previous:
+            pin = service.store.watchers.pin_prev_kv_records(changes[0])
+            encoding = pin.protect(encoding)
+        service.backpressure.expected_bytes += STEP_BYTES
+        self._encoding = service.scheduler.queue_generator(encoding, self._call.flow)
+        self._encoding.addCallbacks(self._on_encoded, self._on_encode_failed)
+
+    def _encode_large_changes(
+        self, changes: list[bytes], revision: int
+    ) -> Generator[None, None, list[Encoded]]:
+        """Encode changes that are too large for one reactor iteration, in steps."""
+        if self._unwanted:
+            changes = yield from _filter_changes(self._unwanted, changes)
+            if not changes:
+                return []
+        self._service.events_sent += len(changes)
+        return (
+            yield from split_into_responses(
+                self._service.event_blocks,
+                self._response_prefix,
+                revision,
+                changes,
+                self._service.store.watchers.previous_record
+                if self._previous
+                else None,
+                self._bytes_max,
+            )
+        )
+
+    def _response_prefix(self, revision: int) -> bytes:
+        """Encode the header and watch ID, which precede the events in a response."""
+        return self._service.headers.encode_header_field(revision) + self._id_field
+
+    def _on_encoded(self, responses: list[Encoded]) -> None:
+        self._service.backpressure.expected_bytes -= STEP_BYTES
+        self._encoding = None
+        for response in responses:
+            self._call.outlet.send(response)
+        if self in self._call.waiting and not self._call.outlet.is_blocked:
+            del self._call.waiting[self]
+            self.resume()
+
+    def _on_encode_failed(self, failure: Failure) -> None:
+        self._service.backpressure.expected_bytes -= STEP_BYTES
+        if self._watcher is not None:
+            _log.failure("internal error while encoding watch events", failure)
+            self._call.fail()
+
+
+def _filter_changes(
+    unwanted: frozenset[bool], changes: list[bytes]
+) -> Generator[None, None, list[bytes]]:
+    """Apply a watcher's filters. If nothing is removed, return the same shared list."""
+    wanted: list[bytes] = []
+    for at in range(0, len(changes), SHORT_CHANGES):
+        batch = changes[at : at + SHORT_CHANGES]
+        wanted += [change for change in batch if is_deletion(change) not in unwanted]
+        yield
+    return wanted if len(wanted) < len(changes) else changes
+
+
+def format_like_grpc_go(rejection: Rejection) -> str:
+    """Format an error as Go's gRPC library does, because clients match on that text."""
+    words = Status(rejection.status).name.split("_")
+    code = "".join([word.capitalize() for word in words])
+    return f"rpc error: code = {code} desc = {rejection.text}"
