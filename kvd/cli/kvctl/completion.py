@@ -113,6 +113,7 @@ def _list_keys(environ: Mapping[str, str], ctx: click.Context, typed: str) -> li
     parent = typed.rpartition("/")[0] or "/"
     listed = io.StringIO()
     streams = Streams(io.BytesIO(), listed, io.StringIO())
-    program.run([*options, "ls", "-p", "--", parent], environ, streams)
+    local = ["--local"] if values["api"] == "2" else []
+    program.run([*options, "ls", "-p", *local, "--", parent], environ, streams)
     keys = listed.getvalue().splitlines()
     return [key for key in keys if key.startswith(typed or "/")]

@@ -62,7 +62,8 @@ def apply_environment(
     apis = {environ.get(f"{prefix}API") for prefix in _PREFIXES} - {None, ""}
     if len(apis) > 1 and "api" not in parsed.given:
         raise _disagreement("KVCTL_API", "ETCDCTL_API", "api")
-    values, variables = {**parsed.values}, {}
+    values = {**parsed.values}
+    variables: dict[str, str] = {}
     settled = {_setting(flag) for flag in parsed.given if values[flag] != ""}
     if ":" in str(values["username"]):
         settled.add("password")

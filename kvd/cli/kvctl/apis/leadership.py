@@ -17,15 +17,12 @@ from kvd.cli.kvctl.apis.members import MembershipClient
 from kvd.cli.kvctl.errors import AllEndpointsFailed, CommandError, ErrorResponse
 from kvd.health.client_urls import is_among, own_urls
 from kvd.health.member import Member
-from kvd.net.client_core import may_discover, parse_endpoint
+from kvd.net.client_core import ErrorKind, may_discover, parse_endpoint
 
 TRIES_PER_MEMBER: Final = 10
 """A balancer that picks members at random misses the leader in under 1 of 20,000."""
 
 _POLL_SECONDS: Final = 0.05
-_NOT_LEADER: Final = "not leader"
-_TOO_LONG: Final = "transfer took too long"
-_V2_ROOT_REQUIRED: Final = "v2 authentication is enabled"
 _SICK_TARGET_HINT: Final = "that member may be down, slow or behind; run kvctl status"
 
 
@@ -108,19 +105,19 @@ def _send_to_leader(
 
 
 def _raise_unless_from_follower(error: ErrorResponse) -> None:
-    if _V2_ROOT_REQUIRED in str(error):
+    if ErrorKind.V2_AUTH_ENABLED in error.causes:
         raise CommandError(
             f"{error}\npass --user with a v2 root user; if both APIs have "
             "authentication, pass a client certificate whose common name is a root "
             "user in each instead (--cert, --key)"
         ) from None
-    if not str(error).endswith(_NOT_LEADER):
+    if ErrorKind.NOT_LEADER not in error.causes:
         raise error
 
 
 def _raise_if_attempted(error: AllEndpointsFailed, target: Member) -> None:
     """Raise if the leader may have tried. Each attempt pauses the cluster's writes."""
-    if _TOO_LONG in str(error):
+    if ErrorKind.TRANSFER_TOO_LONG in error.causes:
         raise CommandError(
             f"{target.display_name} did not take over within the election timeout",
             hint=_SICK_TARGET_HINT,

@@ -48,11 +48,11 @@ class MemberListUnavailable(ClusterError):
     :ivar errors: each endpoint's error, keyed by URL.
     """
 
-    def __init__(self, errors: dict[str, str]) -> None:
+    def __init__(self, errors: Mapping[str, ClusterError]) -> None:
         lines = [
             f"  {url}: {printable(line)}"
             for url, why in errors.items()
-            for line in why.split("\n")
+            for line in str(why).split("\n")
         ]
         heading = "could not get the member list from any endpoint:"
         super().__init__("\n".join([heading, *lines]))
@@ -88,7 +88,7 @@ class MemberStatusCollector:
             try:
                 lists[url] = wait()
             except ClusterError as error:
-                errors[url] = str(error)
+                errors[url] = error
         if not lists:
             raise MemberListUnavailable(errors)
         return lists

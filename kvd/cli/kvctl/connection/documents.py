@@ -34,7 +34,9 @@ def parse_object(
         document = json.loads(
             body.decode("utf-8", "surrogateescape"), object_pairs_hook=pairs_hook
         )
-    except (ValueError, RecursionError):
+    except RecursionError:
+        raise InvalidResponse("the response is nested too deeply to parse") from None
+    except ValueError:
         raise InvalidResponse(
             f"the response is not valid JSON: {body[:100]!r}"
         ) from None
@@ -99,7 +101,12 @@ def error_message(response: EndpointResponse) -> str:
         # A server error of the v2 keys API has its reason in ``cause``.
         if message := text_field(document, "cause") or text_field(document, "message"):
             return message
-    return f"HTTP status {response.status} {responses.get(response.status, '')}".strip()
+    return describe_status(response.status)
+
+
+def describe_status(status: int) -> str:
+    """Return an HTTP status with its standard phrase, for an error message."""
+    return f"HTTP status {status} {responses.get(status, '')}".strip()
 
 
 def parse_members(document: dict[str, Any]) -> list[Member]:

@@ -30,9 +30,11 @@ from kvd.cli.kvctl.errors import (
 from kvd.health.client_urls import is_among
 from kvd.net.client_core import (
     Endpoint,
+    ErrorKind,
     Verdict,
     backoff_seconds,
     classify_response,
+    error_kinds,
     may_discover,
     parse_endpoint,
 )
@@ -214,7 +216,9 @@ class Cluster:
                 with suppress(ClusterError):
                     endpoint = parse_endpoint(failure.endpoint)
                     response = self.transport.send(endpoint, probe, deadline)
-                    if b"NO LEADER" in response.body:
+                    reasons = error_kinds(response.body.decode(errors="replace"))
+                    if ErrorKind.NO_LEADER in reasons:
+                        failure.causes = frozenset({ErrorKind.NO_LEADER})
                         failure.args = ("the member has no leader, or no quorum",)
                 return
 
@@ -242,9 +246,13 @@ class Cluster:
                 return response
             delay = backoff_seconds(retries, retry_after) * random.uniform(1, 1.5)  # noqa: S311 -- jitter
             if verdict is not Verdict.OVERLOADED or self._clock() + delay >= give_up:
-                text = plain_message(documents.error_message(response))
+                message = documents.error_message(response)
                 raise EndpointFailed(
-                    endpoint.url, text, verdict=verdict, responded=True
+                    endpoint.url,
+                    plain_message(message),
+                    *error_kinds(message),
+                    verdict=verdict,
+                    responded=True,
                 )
             self._pause(delay)
             retries += 1

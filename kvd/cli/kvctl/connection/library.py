@@ -7,6 +7,7 @@ Only the commands that need its retries, watches or locks import this module.
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 from collections.abc import Coroutine, Sequence
@@ -23,6 +24,7 @@ from kvd.cli.kvctl.errors import (
     CommandError,
     EndpointFailed,
     ErrorResponse,
+    Fault,
     KeysApiError,
     command_error,
 )
@@ -38,9 +40,10 @@ from kvd.client import (
     RequestRejected,
 )
 from kvd.client.bridge.background import reactor_thread
+from kvd.net.client_core import error_kinds
 
 T = TypeVar("T")
-_CONNECT_ERROR: Final = re.compile(r"[A-Z][\w ]++: \d++: ([\w ]++)\.")
+_CONNECT_ERROR: Final = re.compile(r"[A-Z][\w ]++: (\d++): ([\w ]++)\.")
 """Twisted's message for a failed connection, which ends with the system's."""
 
 
@@ -88,8 +91,13 @@ def with_dial_timeout(limits: Limits, seconds: float) -> Limits:
 
 def _endpoint_failure(attempt: Attempt) -> EndpointFailed:
     if found := _CONNECT_ERROR.fullmatch(attempt.problem):
-        return EndpointFailed(attempt.endpoint, found[1].lower(), connection=True)
-    return EndpointFailed(attempt.endpoint, attempt.problem)
+        causes = [Fault.REFUSED] if int(found[1]) == errno.ECONNREFUSED else []
+        return EndpointFailed(
+            attempt.endpoint, found[2].lower(), *causes, connection=True
+        )
+    return EndpointFailed(
+        attempt.endpoint, attempt.problem, *error_kinds(attempt.problem)
+    )
 
 
 def library_error(error: ClientError, status: int) -> CommandError:

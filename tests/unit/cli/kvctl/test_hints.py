@@ -16,11 +16,13 @@ from kvd.cli.kvctl.errors import (
     DeadlineExceeded,
     EndpointFailed,
     ErrorResponse,
+    Fault,
     KeysApiError,
     command_error,
 )
 from kvd.cli.kvctl.streams import Streams
 from kvd.client import Attempt, NoResponse
+from kvd.net.client_core import ErrorKind
 from tests.unit.cli.kvctl.fake_transport import Terminal
 
 
@@ -98,8 +100,8 @@ def test_failure_to_reach_the_default_endpoints_suggests_the_endpoints_flag():
 def test_only_the_endpoints_that_were_reached_select_hints():
     member, closed = DEFAULT_ENDPOINTS
     failures = [
-        EndpointFailed(closed, "connection refused", connection=True),
-        DeadlineExceeded(member, "the member has no leader"),
+        EndpointFailed(closed, "x", Fault.REFUSED, connection=True),
+        DeadlineExceeded(member, "y", ErrorKind.NO_LEADER),
     ]
     (hint,) = command_error(AllEndpointsFailed(failures)).hint.splitlines()
     assert "majority" in hint
@@ -130,6 +132,27 @@ def test_failure_to_reach_a_url_without_a_port_names_the_port():
 def test_server_errors_are_reworded_and_have_hints(message, text, hint):
     error = command_error(ErrorResponse(message, 400))
     assert (error.text, hint in error.hint) == (text, True)
+
+
+def test_wording_of_an_error_selects_no_hint():
+    failure = EndpointFailed("http://no-leader:1", "no leader: connection refused")
+    assert command_error(AllEndpointsFailed([failure])).hint == ""
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "expected"),
+    [
+        (401, b"log in", "HTTP status 401 Unauthorized: 'log in'"),
+        (200, b"[" * 200_000, "nested too deeply"),
+    ],
+    ids=["a site's denial", "deep nesting"],
+)
+def test_response_that_is_not_from_the_api_is_explained(
+    monkeypatch, status, body, expected
+):
+    response = EndpointResponse("http://m1", status, {}, body)
+    monkeypatch.setattr(BlockingTransport, "send", lambda *_: response)
+    assert expected in run_with_stderr("--api", "3", "get", "a", err=io.StringIO())[1]
 
 
 def test_key_in_an_error_message_does_not_select_a_hint():

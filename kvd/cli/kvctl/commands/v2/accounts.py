@@ -14,6 +14,7 @@ from kvd.cli.kvctl.connection.failover import Cluster
 from kvd.cli.kvctl.connection.transport import JSON, ClientRequest, EndpointResponse
 from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.streams import prompt_password
+from kvd.net.client_core import ErrorKind, error_kinds
 
 _NEW_PASSWORD: Final = "New password: "  # noqa: S105 -- a prompt
 _AUTH_ENABLE_PATH: Final = "/v2/auth/enable"
@@ -171,9 +172,8 @@ def _check_user_exists(user: Account) -> None:
     response = user.send("GET", accepted=(200, 404))
     if response.status == 404:
         message = documents.text_field(documents.parse_object(response.body), "message")
-        # A 404 whose message starts with "auth: Role" means that the user exists, but
-        # has a role that does not.
-        if not message.startswith("auth: Role "):
+        # The status is the same if the user exists, but has a role that does not.
+        if ErrorKind.V2_ROLE_MISSING not in error_kinds(message):
             documents.check_status(response, 200)
 
 

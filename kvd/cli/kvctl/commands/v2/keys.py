@@ -52,7 +52,7 @@ def send_key_request(
         failure = command_error(error, SERVER_ERROR)
         if query.get("quorum") == "true" and _has_reached_a_member(error):
             failure.hint = f"{failure.hint}\n{_LOCAL_HINT}".lstrip()
-        raise failure from None
+        raise failure from error
 
 
 def _has_reached_a_member(error: Exception) -> bool:
@@ -78,7 +78,8 @@ def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
     try:
         return send_key_request(context, "GET", key, query)
     except CommandError as failure:
-        if failure.text.endswith(f"(code {ErrorCode.KEY_NOT_FOUND:d})"):
+        error = failure.__cause__
+        if isinstance(error, KeysApiError) and error.code == ErrorCode.KEY_NOT_FOUND:
             from kvd.cli.kvctl.apis.other_api import missing_key_hint  # noqa: PLC0415 -- lazy import
 
             failure.hint = missing_key_hint(context, context.cluster, key)

@@ -19,7 +19,7 @@ from kvd.cli.kvctl.errors import (
     ErrorResponse,
 )
 from kvd.cli.kvctl.jobs import JobPool
-from kvd.net.client_core import may_discover, parse_endpoint
+from kvd.net.client_core import ErrorKind, may_discover, parse_endpoint
 
 _DEFAULT_ENDPOINT: Final = "127.0.0.1:2379"
 
@@ -81,7 +81,7 @@ def _find_problem(cluster: Cluster) -> str:
         gateway.request("kv/range", {"key": b"health"}, reads=True)
     except ErrorResponse as error:
         # Permissions are checked only after the quorum has confirmed the read.
-        if "permission denied" not in str(error):
+        if error.kind is not ErrorKind.PERMISSION_DENIED:
             raise
     alarms = gateway.request("maintenance/alarm", {}, reads=True).get("alarms", ())
     names = " ".join(str(alarm.get("alarm")) for alarm in alarms)

@@ -15,12 +15,11 @@ from kvd.cli.kvctl.apis.gateway import (
 )
 from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.commands.v3.keys import decode_base64_text, print_response
-from kvd.cli.kvctl.errors import ClusterError, CommandError
+from kvd.cli.kvctl.errors import ClusterError, CommandError, is_compacted
 from kvd.cli.kvctl.tree import TreeStyle, style_for_locale, truncate_value
 
 REVISIONS_MAX: Final = 50
 _HEADINGS: Final = ("REVISION", "ACTION", "VALUE")
-_COMPACTED: Final = "required revision has been compacted"
 
 
 def run(context: Context) -> None:
@@ -45,7 +44,7 @@ def _changes(gateway: BlockingGatewayClient, key: bytes) -> Iterator[Message]:
                 "kv/range", {"key": key, "revision": revision}, reads=True
             )
         except CommandError as error:
-            if _COMPACTED in str(error):
+            if is_compacted(error):
                 return
             raise
         if "kvs" in found:

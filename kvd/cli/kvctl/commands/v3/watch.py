@@ -27,7 +27,6 @@ from kvd.cli.kvctl.errors import (
     EndpointFailed,
     ErrorResponse,
     RetryNotices,
-    command_error,
     plain_message,
 )
 from kvd.cli.kvctl.watch_hook import run_for_change
@@ -91,7 +90,7 @@ def _until_interrupted(
     try:
         yield from islice(responses, 1)
     except EndpointFailed as failure:
-        notices.report(command_error(failure))
+        notices.report_endpoint(failure)
         return
     notices.reset()
     with suppress(EndpointFailed, ErrorResponse):

@@ -113,7 +113,7 @@ def test_v3_member_list_is_preferred_over_v2_because_it_identifies_learners():
 def test_failure_to_query_members_lists_each_endpoints_error():
     with pytest.raises(MemberListUnavailable) as raised:
         make_survey({(M2, "/health"): json_response({})}, M1, M2).list_members()
-    assert raised.value.errors == {
+    assert {url: str(why) for url, why in raised.value.errors.items()} == {
         M1: f"{M1}{V3_LIST}: connection refused",
         M2: "the endpoint does not serve the v3 API over HTTP",
     }

@@ -12,7 +12,7 @@ from tests.support.stack import TOO_DEEP, call_on_fixed_stack
     [
         (b"", "the response is not valid JSON: b''"),
         (b'{"a":1', "the response is not valid JSON: b'{\"a\":1'"),
-        (b"[" * 99_999, f"the response is not valid JSON: {b'[' * 100!r}"),
+        (b"x" * 999, f"the response is not valid JSON: {b'x' * 100!r}"),
         (b'"text"', "the response is not a JSON object: 'text'"),
         (
             b"[" + b"1," * 99 + b"1]",
@@ -27,7 +27,7 @@ def test_non_object_json_response_is_an_error(body, problem):
 
 
 def test_deeply_nested_json_is_an_error():
-    with pytest.raises(InvalidResponse, match=r"^the response is not valid JSON"):
+    with pytest.raises(InvalidResponse, match="nested too deeply"):
         call_on_fixed_stack(documents.parse_object, b"[" * TOO_DEEP + b"]" * TOO_DEEP)
 
 

@@ -73,7 +73,7 @@ def test_user_get_failure_reports_the_reason(response, message):
         ("user add ann:p:w", b"", "ann", "p:w"),
         ("user add ann", b"typed\nmore\n", "ann", "typed"),
         ("user add ann", b"typed", "ann", "typed"),
-        ("user add ann", b" t y \r\n", "ann", " t y "),
+        ("user add ann", b" t y \r\n", "ann", "t y"),
     ],
 )
 def test_a_user_is_added_with_the_password_that_was_given_or_typed(

@@ -10,6 +10,7 @@ from kvd.cli.kvctl.apis.gateway import prefix_range_end
 from kvd.cli.kvctl.commands.v3.listing import DEPTH_MAX, build_tree, scan_prefix
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.tree import ASCII, draw_tree
+from kvd.net.client_core import ErrorKind
 
 
 def kvs(*keys, value="1"):
@@ -44,7 +45,7 @@ def test_paged_listing_continues_at_the_latest_revision_after_a_compaction():
     class CompactingGateway(PagingGateway):
         def call(self, method, message, *, reads):
             if message["revision"] == 7:
-                raise CommandError("required revision has been compacted")
+                raise CommandError("gone", causes=[ErrorKind.COMPACTED])
             return super().call(method, message, reads=reads)
 
     pages = CompactingGateway("/a", "/b", "/c")

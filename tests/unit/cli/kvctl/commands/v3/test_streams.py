@@ -199,7 +199,9 @@ def test_retry_notices_ignore_durations_and_are_limited():
     lines = []
     notices = RetryNotices(lines.append, "retrying")
     for seconds in ("2", "2.1"):
-        notices.report(CommandError(f"no response within {seconds} s"))
+        notices.report_endpoint(
+            TimedOut("http://m1", f"no response within {seconds} s")
+        )
     assert len(lines) == 1
     for number in range(2 * REASONS_MAX):
         notices.report(CommandError(str(number)))
