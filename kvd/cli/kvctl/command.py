@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 CommandHandler = Callable[["Context"], int | None]
 """The function that implements a command. It returns the exit status, or None for 0."""
 T = TypeVar("T")
+VALUE_BYTES_MAX: Final = 60 << 20
+"""The most that a member can be configured to accept in one write."""
 
 
 class ParsedCommand(NamedTuple):
@@ -372,14 +374,20 @@ def value_argument(context: Context, status: int = BAD_ARGUMENTS) -> str:
     Return the second argument, or else all of standard input unmodified.
 
     :param status: the exit status if both are absent.
-    :raises CommandError: if there is no value.
+    :raises CommandError: if there is no value, or it is too large.
     """
     if len(context.args) > 1:
         return context.args[1]
     try:
-        value = context.data_input().read()
+        value = context.data_input().read(VALUE_BYTES_MAX + 1)
     except OSError:
         value = b""  # Treat unreadable input, such as a directory, as empty.
+    if len(value) > VALUE_BYTES_MAX:
+        size = f"{VALUE_BYTES_MAX >> 20} MiB"
+        raise CommandError(
+            f"standard input is larger than {size}, which no member accepts as a value",
+            hint="check the input, or split it across several keys",
+        )
     if not value:
         problem = "give the value as an argument, or on standard input"
         raise CommandError(problem, status)

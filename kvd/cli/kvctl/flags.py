@@ -189,7 +189,7 @@ GLOBAL_OPTIONS: Final = (
     ),
     option(
         "--response-bytes-max",
-        "Maximum size of a response.",
+        "Maximum size of a response. A batch of watch events may have an eighth of it.",
         click.IntRange(min=1),
         str(1 << 30),
     ),

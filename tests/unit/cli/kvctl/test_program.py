@@ -5,12 +5,16 @@ from __future__ import annotations
 import codecs
 import io
 import shlex
+from unittest.mock import Mock
 
 import pytest
 
 import kvd
 from kvd.cli.kvctl import program
+from kvd.cli.kvctl.command import VALUE_BYTES_MAX
+from kvd.cli.kvctl.connection.transport import BlockingTransport
 from kvd.cli.kvctl.streams import ERROR_HANDLER, Streams
+from kvd.config.options import WRITE_BYTES_MAX
 from tests.support.certificates import make_certificates
 from tests.unit.cli.kvctl.conftest import all_commands
 
@@ -190,3 +194,21 @@ def test_every_command_of_the_other_api_says_what_to_add(kvctl, api, other):
 )
 def test_unknown_command_or_option_names_an_alternative_if_any(kvctl, line, message):
     assert message in kvctl(*shlex.split(line)).err
+
+
+def test_endless_value_is_rejected_before_anything_is_sent():
+    err = io.StringIO()
+    with open("/dev/zero", "rb") as endless:
+        words = ["--endpoints", "unix:///none", "put", "a"]
+        assert program.run(words, {}, Streams(endless, io.StringIO(), err)) == 1
+    assert "standard input is larger than 60 MiB" in err.getvalue()
+
+
+def test_largest_value_is_the_largest_write_of_a_member():
+    assert VALUE_BYTES_MAX == WRITE_BYTES_MAX
+
+
+def test_lack_of_memory_is_reported_without_a_traceback(kvctl, monkeypatch):
+    monkeypatch.setattr(BlockingTransport, "send", Mock(side_effect=MemoryError))
+    status, _, err = kvctl("--endpoints", "m1", "get", "a")
+    assert (status, "Error: out of memory" in err) == (1, True)

@@ -108,7 +108,7 @@ def test_stream_that_may_not_idle_times_out():
 
 def test_response_size_limit_applies_to_each_line_of_a_streamed_response():
     with pytest.raises(InvalidResponse, match="larger than 10 bytes"):
-        next(stream_lines("torn", body_bytes_max=10))
+        next(stream_lines("torn", body_bytes_max=80))
 
 
 def test_redirect_is_reported_and_not_followed():

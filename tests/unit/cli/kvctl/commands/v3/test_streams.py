@@ -11,7 +11,7 @@ from threading import Thread
 
 import pytest
 
-from kvd.cli.kvctl.errors import REASONS_MAX, CommandError, RetryNotices
+from kvd.cli.kvctl.errors import REASONS_MAX, CommandError, RetryNotices, TimedOut
 from tests.unit.cli.kvctl.conftest import run_kvctl
 
 HEADER = {"revision": "7"}
