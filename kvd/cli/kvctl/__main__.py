@@ -8,12 +8,16 @@ during them. SIGINT is reset to its default action first, to avoid a traceback.
 from __future__ import annotations
 
 import signal
+import sys
+
+from kvd.cli.kvctl.process_list import hide_passwords
 
 
 def main() -> None:
     """Run the program, and exit with its status."""
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
+    hide_passwords(sys.orig_argv)
     from kvd.cli.kvctl import program  # noqa: PLC0415 -- see above
 
     program.main()
