@@ -19,6 +19,13 @@ CHOOSE_A_SIDE: Final = (
 _METRIC: Final = "kvd_history_differs"
 
 
+def has_other_history(member_id: str, observations: Sequence[Observation]) -> bool:
+    """Return whether a peer reports that a member's history differs from its own."""
+    return any(
+        member_id in seen.metric_by_label(_METRIC, "To") for seen in observations
+    )
+
+
 def describe_sides(observations: Sequence[Observation]) -> str:
     """Name the members whose histories differ, or return "" if there are none."""
     listed = {seen.member.member_id: seen.member.display_name for seen in observations}

@@ -25,6 +25,7 @@ from kvd.cli.kvctl.errors import (
 )
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.health.client_urls import is_among, own_urls, urls_to_check
+from kvd.health.histories import has_other_history
 from kvd.health.member import Member
 from kvd.health.observations import NOTHING, Metrics, Observation
 from kvd.health.survey import Survey, judge
@@ -292,11 +293,14 @@ def _parse_int(value: object) -> int | None:
         return None
 
 
-def member_state(observed: Observation) -> str:
+def member_state(observed: Observation, observations: Sequence[Observation]) -> str:
     """Return a member's Raft role, or why it is not known."""
     if observed.is_indirect:
         return "connected"
     if not observed.is_reachable:
+        # Such a member finds no leader after a restart, so it serves no clients.
+        if has_other_history(observed.member.member_id, observations):
+            return "other history"
         return "unreachable" if observed.member.has_started else "unstarted"
     if observed.metric("etcd_server_is_learner"):
         return "learner"

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 SHARE_MIN: Final = 0.03
 """A prefix is heavy if it has more than this part of the bytes, keys or writes."""
 PREFIX_BYTES_MAX: Final = 256
-"""Longer keys are cut to this size, which bounds the depth of the tree."""
+"""Longer keys are cut to this size and end with dots, which bounds the depth of the tree."""
 
 _CANDIDATES_MIN: Final = 1000  # Light candidates are dropped once there are this many.
 _UP_TO_LAST_SEPARATOR: Final = re.compile(rb".*[^0-9A-Za-z\x80-\xff]", re.DOTALL)
@@ -101,8 +101,11 @@ def _find_heavy_nodes(keys: Iterable[Usage]) -> tuple[Usage, list[Usage]]:
     candidates: list[Usage] = []
     prune_at = _CANDIDATES_MIN
     for key in chain(keys, [total]):  # The empty key at the end leaves every node.
-        name = key.prefix[:PREFIX_BYTES_MAX]
-        shared = _common_prefix_length(last, name)
+        is_cut = len(key.prefix) > PREFIX_BYTES_MAX
+        name = key.prefix[:PREFIX_BYTES_MAX] + (b"..." if is_cut else b"")
+        # Keys that differ only after the cut stay in one leaf.
+        is_same_leaf = is_cut and name == last
+        shared = _common_prefix_length(last, name) + is_same_leaf
         while path[-1].length > shared:
             length, before = path.pop()
             if path[-1].length < shared:  # The new key splits an edge.
@@ -119,7 +122,8 @@ def _find_heavy_nodes(keys: Iterable[Usage]) -> tuple[Usage, list[Usage]]:
             candidates = [usage for usage in candidates if usage.is_heavy(total)]
             prune_at = 2 * len(candidates) + _CANDIDATES_MIN
         # A leaf is one byte longer than its key, to differ from that key as a prefix.
-        path.append(_OpenNode(len(name) + 1, total))
+        if not is_same_leaf:
+            path.append(_OpenNode(len(name) + 1, total))
         last = name
         total = Usage(
             b"",

@@ -4,12 +4,14 @@ import json
 import random
 import tracemalloc
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from kvd.cli.kvctl.commands.du.prefixes import SHARE_MIN, Usage, rank_prefixes
 from kvd.cli.kvctl.commands.du.scans import scan_v3, split_v2_nodes
-from kvd.cli.kvctl.errors import InvalidResponse
+from kvd.cli.kvctl.errors import CommandError, InvalidResponse
+from kvd.net.client_core import ErrorKind
 
 
 @pytest.mark.parametrize("seed", range(100))
@@ -108,3 +110,17 @@ def test_pages_stay_small_unless_the_server_bounds_its_own_memory(is_kvd, keys_m
     gateway = SimpleNamespace(call=call)
     list(scan_v3(gateway, b"", lambda *_: None, pytest.fail, is_kvd=is_kvd))
     assert max(limits) == keys_max
+
+
+def test_keys_that_differ_only_after_the_cut_share_one_marked_row():
+    long = b"/" + b"x" * 300
+    _, *rows = rank_prefixes([Usage(long + b"1", 5), Usage(long + b"2", 5)])
+    assert [row.usage for row in rows] == [Usage(long[:256] + b"...", 10, 2)]
+
+
+def test_login_without_a_quorum_names_the_way_around_it():
+    failure = CommandError("no leader", causes=[ErrorKind.NO_LEADER])
+    gateway = SimpleNamespace(auth=("ann", "pw"), call=Mock(side_effect=failure))
+    with pytest.raises(CommandError):
+        list(scan_v3(gateway, b"", print, print, is_kvd=True))
+    assert "client certificate" in failure.hint

@@ -55,3 +55,17 @@ def test_status_exits_with_2_if_no_endpoint_responds(kvctl):
     result = kvctl("--endpoints", "unix:///nowhere", "status")
     assert result[:2] == (2, "")
     assert "unix:///nowhere: no such file" in result.err
+
+
+@pytest.mark.parametrize(
+    ("ignored", "state"), [("m3", "other history"), ("m2", "unreachable")]
+)
+def test_silent_member_that_a_peer_ignores_is_shown_with_another_history(
+    ignored, state
+):
+    metrics = {f"kvd_history_differs{{To=a{ignored},name={ignored}}}": 1}
+    observations = [healthy_observation(metrics=metrics), unreachable_observation("m3")]
+    result = run_command(
+        make_context("-o json status"), report, observations=observations
+    )
+    assert json.loads(result.out)["members"][1]["state"] == state
