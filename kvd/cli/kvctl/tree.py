@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, Protocol
+import locale
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.command import Context
 
+if TYPE_CHECKING:
+    from rich.console import Console, ConsoleOptions, RenderResult
+
 _VALUE_CHARACTERS_MAX: Final = 60
+_WIDTH: Final = 1 << 30  # No name is ever cropped.
+_ASCII_GUIDES: Final = ("    ", "|   ", "|-- ", "`-- ")  # those of tree(1)
 
 
 class TreeNode(Protocol):
@@ -24,82 +30,61 @@ class TreeNode(Protocol):
     def nodes(self) -> Sequence[TreeNode] | None: ...
 
 
-class TreeStyle(NamedTuple):
-    """
-    The characters that draw a tree's branches, and the ellipsis for truncated values.
+class _Label(NamedTuple):
+    """A line that rich neither parses nor wraps."""
 
-    The four branch strings have the same width.
-    """
+    text: str
 
-    branch: str
-    last: str
-    through: str
-    nothing: str
-    more: str
+    def __rich_console__(self, _console: Console, _: ConsoleOptions) -> RenderResult:
+        from rich.segment import Segment  # noqa: PLC0415 -- slow import
 
-
-UTF8: Final = TreeStyle("├── ", "└── ", "│   ", "    ", "…")
-ASCII: Final = TreeStyle("|-- ", "`-- ", "|   ", "    ", "...")
-
-
-def style_for_locale(environ: Mapping[str, str]) -> TreeStyle:
-    """Return the Unicode tree style if the POSIX locale uses UTF-8, or else ASCII."""
-    for name in ("LC_ALL", "LC_CTYPE", "LANG"):
-        if environ.get(name):
-            encoding = environ[name].partition(".")[2].partition("@")[0]
-            is_utf8 = encoding.lower().replace("-", "") == "utf8"
-            return UTF8 if is_utf8 else ASCII
-    return ASCII
+        yield Segment(self.text)
 
 
 def print_tree(context: Context, node: TreeNode) -> None:
     """Print a node's descendants as a tree, with values if ``--values`` is given."""
-    style = style_for_locale(context.environ)
-    for line in draw_tree(node, style, values=context.is_set("values")):
+    for line in draw_tree(node, locale.getencoding(), values=context.is_set("values")):
         context.print_lines(line)
 
 
-def draw_tree(
-    node: TreeNode, style: TreeStyle, *, values: bool = False
-) -> Iterator[str]:
+def draw_tree(node: TreeNode, encoding: str, *, values: bool = False) -> Iterator[str]:
     """
     Yield the lines of a tree diagram of a node and its descendants.
 
+    :param encoding: that of the locale. The branches are ASCII unless it is Unicode.
     :param values: True to also show the start of each value.
     """
-    yield _node_label(node.key or "/", node, style, values=values)
-    stack = [(child, "", last) for child, last in _children_reversed(node)]
-    while stack:
-        child, indent, last = stack.pop()
-        name = child.key.rpartition("/")[2]
-        branch = style.last if last else style.branch
-        yield indent + branch + _node_label(name, child, style, values=values)
-        below = indent + (style.nothing if last else style.through)
-        stack.extend(
-            (grandchild, below, end) for grandchild, end in _children_reversed(child)
-        )
+    from rich.console import Console  # noqa: PLC0415 -- slow import
+    from rich.segment import Segment  # noqa: PLC0415
+    from rich.tree import Tree  # noqa: PLC0415
+
+    tree = Tree(_node_label(node.key or "/", node, values=values))
+    tree.ASCII_GUIDES = _ASCII_GUIDES
+    pending = [(tree, node)]
+    while pending:
+        branch, parent = pending.pop()
+        for child in parent.nodes or ():
+            label = _node_label(child.key.rpartition("/")[2], child, values=values)
+            pending.append((branch.add(label), child))
+    console = Console(width=_WIDTH)
+    options = console.options
+    options.encoding = encoding.lower()
+    for line in Segment.split_lines(console.render(tree, options)):
+        yield "".join(segment.text for segment in line)
 
 
-def _children_reversed(node: TreeNode) -> list[tuple[TreeNode, bool]]:
-    """
-    Return (child, is the last child) pairs for a node, in reverse order for a stack.
-    """
-    nodes = node.nodes or ()
-    return [(child, position == 0) for position, child in enumerate(reversed(nodes))]
-
-
-def _node_label(name: str, node: TreeNode, style: TreeStyle, *, values: bool) -> str:
+def _node_label(name: str, node: TreeNode, *, values: bool) -> _Label:
     shown = printable(name)
     if node.is_dir and not shown.endswith("/"):
         shown += "/"
-    if not values or (node.is_dir and not node.value):
-        return shown
-    return f"{shown} = {truncate_value(node.value, style)}"
+    if values and (node.value or not node.is_dir):
+        shown += f" = {truncate_value(node.value)}"
+    return _Label(shown)
 
 
-def truncate_value(value: str, style: TreeStyle) -> str:
+def truncate_value(value: str) -> str:
     """Escape and truncate a value so that it fits on one line."""
     shown = printable(value)
     if len(shown) <= _VALUE_CHARACTERS_MAX:
         return shown
-    return shown[:_VALUE_CHARACTERS_MAX] + style.more
+    return f"{shown[:_VALUE_CHARACTERS_MAX]}..."

@@ -125,14 +125,14 @@ def remove(servers, *keys):
         run_ok(servers, "rm", "--recursive", key)
 
 
-def test_ls_tree_draws_the_key_hierarchy(servers):
+def test_ls_tree_draws_the_key_hierarchy(servers, monkeypatch):
+    monkeypatch.setattr("locale.getencoding", lambda: "UTF-8")
     for key in ("/draw/a/b", "/draw/c"):
         run_ok(servers, "set", key, "v")
     run_ok(servers, "mkdir", "/draw/d")
-    result = run_ok(
-        servers, "ls", "--tree", "--sort", "-q", "/draw", environ={"LANG": "C.UTF-8"}
-    )
+    result = run_ok(servers, "ls", "--tree", "--sort", "-q", "/draw")
     assert result.out == "/draw/\n├── a/\n│   └── b\n├── c\n└── d/\n"
+    monkeypatch.setattr("locale.getencoding", lambda: "ascii")
     result = run_ok(servers, "ls", "--values", "--sort", "-q", "/draw")
     assert result.out == "/draw/\n|-- a/\n|   `-- b = v\n|-- c = v\n`-- d/\n"
     remove(servers, "/draw")

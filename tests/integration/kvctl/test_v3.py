@@ -260,7 +260,8 @@ def first_lines(member, program, words, count):
             watch.kill()
 
 
-def test_ls_treats_slashes_as_directories(member):
+def test_ls_treats_slashes_as_directories(member, monkeypatch):
+    monkeypatch.setattr("locale.getencoding", lambda: "ascii")
     etcdctl(member, "del", "--from-key", "")
     for key in ("/a", "/a-b", "/a/b", "/a/c/d", "/a/c/e", "x/y"):
         kvctl(member, "put", key, "1")

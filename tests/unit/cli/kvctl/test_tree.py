@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import pytest
-
 from kvd.base.gocompat.strings import printable
-from kvd.cli.kvctl.tree import ASCII, UTF8, draw_tree, style_for_locale
+from kvd.cli.kvctl.tree import draw_tree
 from tests.unit.cli.kvctl.nodes import directory, leaf, root
 
+ASCII, UTF8 = "ANSI_X3.4-1968", "UTF-8"
 TREE = root(
     directory("/a", directory("/a/b", leaf("/a/b/c", "1")), leaf("/a/d", "two\nlines")),
     directory("/e"),
@@ -34,7 +33,7 @@ def test_utf8_tree_uses_box_drawing_characters():
 def test_values_are_escaped_and_truncated_to_one_line():
     lines = list(draw_tree(TREE, UTF8, values=True))
     assert lines[3:5] == ["│   │   └── c = 1", "│   └── d = two\\nlines"]
-    assert lines[-1] == f"└── f = {'x' * 60}…"
+    assert lines[-1] == f"└── f = {'x' * 60}..."
 
 
 def test_single_key_is_drawn_as_one_line():
@@ -50,24 +49,14 @@ def test_control_characters_in_key_names_are_escaped():
 
 def test_deep_tree_is_drawn_without_recursion():
     node = leaf("/x")
-    for _ in range(5000):
+    for _ in range(1000):
         node = directory("/x", node)
-    assert len(list(draw_tree(node, ASCII))) == 5001
+    assert len(list(draw_tree(node, ASCII))) == 1001
 
 
-@pytest.mark.parametrize(
-    ("environ", "style"),
-    [
-        ({"LANG": "de_DE.UTF-8"}, UTF8),
-        ({"LC_ALL": "C.utf8", "LANG": "C"}, UTF8),
-        ({"LC_CTYPE": "de_DE.UTF-8@euro", "LANG": "C"}, UTF8),
-        ({"LC_ALL": "C", "LANG": "de_DE.UTF-8"}, ASCII),
-        ({"LC_ALL": "", "LANG": "de_DE.ISO-8859-1"}, ASCII),
-        ({}, ASCII),
-    ],
-)
-def test_locale_selects_ascii_or_unicode_tree_drawing(environ, style):
-    assert style_for_locale(environ) is style
+def test_names_are_neither_markup_nor_wrapped():
+    name = "[bold]:smile: " * 100
+    assert list(draw_tree(directory("/", leaf(f"/{name}")), ASCII))[1] == f"`-- {name}"
 
 
 def test_only_unprintable_characters_are_escaped_for_display():

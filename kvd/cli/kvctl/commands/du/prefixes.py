@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 SHARE_MIN: Final = 0.03
 """A prefix is heavy if it has more than this part of the bytes, keys or writes."""
 PREFIX_BYTES_MAX: Final = 256
-"""Longer keys are cut to this size and end with dots, which bounds the depth of the tree."""
+"""Longer keys are cut to this size, to bound the tree's depth, and end with dots."""
 
 _CANDIDATES_MIN: Final = 1000  # Light candidates are dropped once there are this many.
 _UP_TO_LAST_SEPARATOR: Final = re.compile(rb".*[^0-9A-Za-z\x80-\xff]", re.DOTALL)

@@ -16,7 +16,7 @@ from kvd.cli.kvctl.apis.gateway import (
 from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.commands.v3.keys import decode_base64_text, print_response
 from kvd.cli.kvctl.errors import ClusterError, CommandError, is_compacted
-from kvd.cli.kvctl.tree import TreeStyle, style_for_locale, truncate_value
+from kvd.cli.kvctl.tree import truncate_value
 
 REVISIONS_MAX: Final = 50
 _HEADINGS: Final = ("REVISION", "ACTION", "VALUE")
@@ -27,8 +27,7 @@ def run(context: Context) -> None:
     gateway = connect_gateway(context)
     found = _changes(gateway, as_bytes(context.args[0]))
     changes = list(islice(found, REVISIONS_MAX))
-    style = style_for_locale(context.environ)
-    rows = (_format_row(change, style) for change in changes)
+    rows = map(_format_row, changes)
     print_response(context, {"changes": changes}, align_columns([_HEADINGS, *rows]))
     if older := next(found, None):
         context.warn(f"hint: older changes exist; see get --rev {older['revision']}")
@@ -98,6 +97,6 @@ def _replay_deletions(
                 yield event["kv"]["mod_revision"]
 
 
-def _format_row(change: Message, style: TreeStyle) -> tuple[str, ...]:
+def _format_row(change: Message) -> tuple[str, ...]:
     value = decode_base64_text(change.get("value", ""))
-    return str(change["revision"]), change["action"], truncate_value(value, style)
+    return str(change["revision"]), change["action"], truncate_value(value)

@@ -91,7 +91,7 @@ def stream_lines(how, **settings):
 
 
 def test_streamed_response_yields_lines_until_connection_is_lost():
-    lines = stream_lines("torn")
+    lines = stream_lines("torn", body_bytes_max=1000)
     assert next(lines) == EVENT
     with pytest.raises(EndpointFailed):
         next(lines)

@@ -9,7 +9,7 @@ import pytest
 from kvd.cli.kvctl.apis.gateway import prefix_range_end
 from kvd.cli.kvctl.commands.v3.listing import DEPTH_MAX, build_tree, scan_prefix
 from kvd.cli.kvctl.errors import CommandError
-from kvd.cli.kvctl.tree import ASCII, draw_tree
+from kvd.cli.kvctl.tree import draw_tree
 from kvd.net.client_core import ErrorKind
 
 
@@ -68,7 +68,8 @@ def test_key_tree_listing_is_limited_in_size_and_depth():
         build_tree("/", kvs("/a", "/b", value="x" * 100), 200)
     deep = "/" + "a/" * 5 * DEPTH_MAX
     assert (
-        len(list(draw_tree(build_tree("", kvs(deep), 10_000), ASCII))) == DEPTH_MAX + 1
+        len(list(draw_tree(build_tree("", kvs(deep), 10_000), "ascii")))
+        == DEPTH_MAX + 1
     )
 
 
@@ -78,4 +79,4 @@ def test_key_tree_listing_is_limited_in_size_and_depth():
 )
 def test_key_with_a_trailing_slash_is_shown_as_its_directory(directory, lines):
     tree = build_tree(directory, kvs("a/", "a/b"), 100)
-    assert list(draw_tree(tree, ASCII, values=True)) == lines
+    assert list(draw_tree(tree, "ascii", values=True)) == lines
