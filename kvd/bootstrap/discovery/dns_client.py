@@ -73,8 +73,7 @@ class DnsClient:
     def _query_addresses(self, host: str) -> frozenset[str]:
         hosts_file = FilePath(str(self._etc / "hosts"))
         name = host.removesuffix(".").encode()
-        addresses = searchFileForAll(hosts_file, name)  # type: ignore[no-untyped-call]
-        if addresses:
+        if addresses := searchFileForAll(hosts_file, name):
             return frozenset(map(normalize_ip, addresses))
         results = self._search([(host, kind) for kind in _ADDRESS_TYPES])
         records = [record for it in results if isinstance(it, list) for record in it]
