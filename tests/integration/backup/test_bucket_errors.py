@@ -18,7 +18,7 @@ class Handler(BaseHTTPRequestHandler):
     def serve(self):
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.requests.append(self.headers)
-        self.server.path = self.path
+        self.server.method, self.server.path = self.command, self.path
         status, chunks = self.server.respond()
         self.send_response(status)
         self.send_header("Content-Length", sum(map(len, chunks)))
@@ -28,14 +28,15 @@ class Handler(BaseHTTPRequestHandler):
             time.sleep(0.05 * bool(number))
             self.wfile.write(chunk)
 
-    do_GET = do_PUT = serve
+    do_GET = do_PUT = do_POST = do_DELETE = serve
 
 
 @pytest.fixture
 def server(monkeypatch):
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.requests, server.respond = [], lambda: (200, [])
-        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
+        for name in ("AWS_ENDPOINT_URL", "AWS_METADATA_ENDPOINT"):
+            monkeypatch.setenv(name, f"http://127.0.0.1:{server.server_port}")
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
@@ -54,6 +55,8 @@ def server(monkeypatch):
         (404, "NoSuchBucket", ArchiveError),
         (403, "AccessDenied", ArchiveError),
         (400, "ExpiredToken", ArchiveError),
+        (400, "KMS.DisabledException", ArchiveError),
+        (400, "KMS.ThrottlingException", ArchiveUnreachable),
         (301, "PermanentRedirect", ArchiveError),
         (501, "NotImplemented", ArchiveError),
     ],
@@ -87,11 +90,87 @@ def test_tls_misconfiguration_is_named_and_not_retried(
     assert caught.type is ArchiveError
 
 
-@pytest.mark.parametrize("setting", ["", "when_required"])
+@pytest.mark.parametrize("setting", ["", "when_required", "WHEN_REQUIRED"])
 def test_upload_has_the_checksum_that_object_lock_needs(server, monkeypatch, setting):
     monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", setting)
     open_store("s3://bucket").put("a", "b", b"data")
     assert ("x-amz-checksum-sha256" in server.requests[0]) == (not setting)
+
+
+def error(status, code):
+    return status, [f"<Error><Code>{code}</Code></Error>".encode()]
+
+
+@pytest.mark.parametrize(
+    "name", ["REGION", "SESSION_TOKEN", "ENDPOINT_URL_S3", "DISABLE_BULK_DELETE"]
+)
+def test_empty_variable_counts_as_unset(server, monkeypatch, name):
+    monkeypatch.setenv(f"AWS_{name}", "")
+    open_store("s3://bucket").put("a", "b", b"data")
+    (headers,) = server.requests
+    assert "/us-east-1/s3/" in headers["Authorization"]
+    assert "x-amz-security-token" not in headers
+
+
+@pytest.mark.parametrize("is_rotated", [False, True])
+def test_request_with_an_expired_token_is_repeated_if_the_file_has_the_next(
+    server, monkeypatch, tmp_path, is_rotated
+):
+    def write_credentials(token):
+        (tmp_path / "credentials").write_text(
+            "[default]\naws_access_key_id = id\naws_secret_access_key = secret\n"
+            f"aws_session_token = {token}\n"
+        )
+
+    def respond():
+        if server.requests[-1]["x-amz-security-token"] == "new":
+            return 200, [b"data"]
+        write_credentials("new" if is_rotated else "old")
+        return error(400, "ExpiredToken")
+
+    write_credentials("old")
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "credentials"))
+    server.respond = respond
+    if is_rotated:
+        assert open_store("s3://bucket").get("a", "b") == b"data"
+    else:
+        with pytest.raises(ArchiveError, match="ExpiredToken"):
+            open_store("s3://bucket").get("a", "b")
+    assert len(server.requests) == 1 + is_rotated
+
+
+def test_unusable_profile_fails_before_any_request(server, monkeypatch, tmp_path):
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    for name in ("AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"):
+        monkeypatch.setenv(name, str(tmp_path / "missing"))
+    monkeypatch.setenv("AWS_PROFILE", "misspelled")
+    with pytest.raises(ArchiveError, match="profile misspelled does not exist"):
+        open_store("s3://bucket").list_directories()
+    assert server.requests == []
+
+
+@pytest.mark.parametrize("rejection", [error(501, "NotImplemented"), (405, [])])
+def test_objects_are_deleted_one_by_one_without_bulk_deletion(server, rejection):
+    deleted = []
+
+    def respond():
+        if server.method != "DELETE":
+            return rejection
+        deleted.append(server.path)
+        return 204, []
+
+    server.respond = respond
+    open_store("s3://bucket").delete("a", ["b"])
+    assert deleted == ["/bucket/a/b"]
+
+
+def test_denied_deletion_is_an_error(server):
+    server.respond = lambda: error(403, "AccessDenied")
+    with pytest.raises(ArchiveError, match="AccessDenied"):
+        open_store("s3://bucket").delete("a", ["b"])
 
 
 def test_download_outlasts_the_timeout_while_data_arrives(server, monkeypatch):

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-import configparser
 import os
 import re
+import stat
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from importlib import import_module
 from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar, cast
 
 from kvd.base.atomic_file import atomic_writer
 from kvd.base.disk import RealDisk
 from kvd.errors import ArchiveCorrupt, ArchiveError, ArchiveUnreachable
+from kvd.features.backup.archive.aws_profile import read_profile_credentials
 
 if TYPE_CHECKING:
     from obstore.store import S3Config, S3Store
@@ -25,10 +27,11 @@ T = TypeVar("T")
 
 _URL: Final = re.compile(r"file://(/.+)|s3://([a-z0-9][-a-z0-9._]+)((?:/[-\w.=]+)*)/?")
 _ERROR_BODY: Final = re.compile("[<{\n]")
-_ERROR_CODE: Final = re.compile(r"<Code>(\w++)</Code>")
+_ERROR_CODE: Final = re.compile(r"<Code>([\w.]++)</Code>")
 # The S3 client falls back to the EC2 metadata service if it has no other credentials.
 _METADATA_PATHS: Final = ("/latest/api/token", "/latest/meta-data/")
 _CLIENT_ERROR: Final = re.compile(r"status code: (?:4(?!08|09|29)|501)")
+_TRANSIENT_CODES: Final = ("RequestTimeout", "KMS.ThrottlingException")
 # Mistakes that waiting cannot fix, by what the S3 client calls them in its details.
 _MISCONFIGURATIONS: Final = {
     "BareRedirect": "set AWS_REGION to the bucket's region",
@@ -45,6 +48,9 @@ _STALL_SECONDS: Final = 5
 _UPLOAD_BYTES_PER_SECOND_MIN: Final = 64 << 10
 _LARGE_UPLOAD_BYTES: Final = 1 << 20
 
+_SHARED_MODE: Final = stat.S_ISGID | stat.S_IRWXU | stat.S_IRWXG
+"""The mode with which an operator opens an archive's directory to its group."""
+
 
 class ObjectStore(Protocol):
     """
@@ -55,7 +61,12 @@ class ObjectStore(Protocol):
     """
 
     def list_directories(self) -> list[str]:
-        """Return the names of the archive's top-level directories."""
+        """
+        Return the names of the archive's top-level directories.
+
+        Some may be empty: a bucket with versioning can keep listing a prefix whose
+        objects have all been deleted. See :func:`has_objects`.
+        """
 
     def list_objects(
         self, directory: str, after: str = "", limit: int | None = None
@@ -72,10 +83,18 @@ class ObjectStore(Protocol):
         """Delete objects from the backup archive, ignoring any that do not exist."""
 
 
-def open_store(url: str, environ: Mapping[str, str] = os.environ) -> ObjectStore:
+def has_objects(store: ObjectStore, directory: str) -> bool:
+    """Return whether a listed directory holds anything, with one request if it does."""
+    # The first name may be one that the store omits, or a proxy may have responded.
+    return any(store.list_objects(directory, limit=limit) for limit in (1, None))
+
+
+def open_store(url: str, environ: MutableMapping[str, str] = os.environ) -> ObjectStore:
     """
     Return the :class:`ObjectStore` for a ``file://`` or ``s3://`` URL, without any I/O.
 
+    :param environ: for S3, its empty ``AWS_*`` variables are removed. The S3 client
+        reads the process's variables itself, and would take those for values.
     :raises ArchiveError: the URL is invalid, or the S3 library is not installed.
     """
     match = _URL.fullmatch(url)
@@ -89,6 +108,9 @@ def open_store(url: str, environ: Mapping[str, str] = os.environ) -> ObjectStore
     except ImportError:
         advice = "s3:// needs the s3 extra: pip install 'txkvd[s3]'"
         raise ArchiveError(advice) from None
+    for name, value in list(environ.items()):
+        if name.startswith("AWS_") and not value:
+            del environ[name]
     return BucketStore(bucket, prefix.strip("/"), environ)
 
 
@@ -96,15 +118,32 @@ def open_store(url: str, environ: Mapping[str, str] = os.environ) -> ObjectStore
 def _convert_file_errors() -> Iterator[None]:
     try:
         yield
-    except (PermissionError, NotADirectoryError, IsADirectoryError) as error:
+    except PermissionError as error:
+        raise ArchiveError(f"{error}{_describe_other_owner(error)}") from None
+    except (NotADirectoryError, IsADirectoryError) as error:
         raise ArchiveError(str(error)) from None
     except OSError as error:
         raise ArchiveUnreachable(str(error)) from None
 
 
+def _describe_other_owner(error: PermissionError) -> str:
+    """Return advice if access was denied by another user's file or directory."""
+    path = Path(error.filename or os.curdir)
+    owner = next(it for it in (path, *path.parents) if os.path.exists(it)).stat().st_uid
+    if owner == os.geteuid():
+        return ""
+    return (
+        f"; it belongs to UID {owner}, and this process has UID {os.geteuid()} "
+        "(docs/operations/backup.rst, Using a shared directory)"
+    )
+
+
 class DirectoryStore:
     """
     An :class:`ObjectStore` in a directory, which is created on the first write.
+
+    Only their writer can read the objects, unless the directory has mode 2770. Its
+    group can then use them, since a user may have another UID on each host of a share.
 
     :ivar is_expected: once the archive is known to exist, recognizes the names of its
         directories. A root without any is then unreachable instead of empty, because
@@ -147,12 +186,28 @@ class DirectoryStore:
 
     def put(self, directory: str, name: str, data: bytes) -> None:
         with _convert_file_errors():
-            if not (self.root / directory).exists():
+            parent = self.root / directory
+            if not parent.exists():
                 self._check_mounted()
-                RealDisk().make_directory(str(self.root / directory))
-            path = str(self.root / directory / name)
-            with atomic_writer(RealDisk(), path, is_shared=True) as write:
+                RealDisk().make_directory(str(parent))
+            # Do this each time, in case a crash followed the directory's creation.
+            self._share(str(parent), mode=0o770)
+            share = partial(self._share, mode=0o640)
+            with atomic_writer(
+                RealDisk(), str(parent / name), is_shared=True, before_rename=share
+            ) as write:
                 write(data)
+
+    def _share(self, path: str, mode: int) -> None:
+        """Give a path the root's group and a mode, if the archive is shared."""
+        root = self.root.stat()
+        if stat.S_IMODE(root.st_mode) != _SHARED_MODE:
+            return
+        # Another user's directory is shared already, and some file systems have fixed
+        # modes. A member that cannot read the archive reports that itself.
+        with suppress(OSError):
+            os.chown(path, -1, root.st_gid)
+            os.chmod(path, mode)
 
     def delete(self, directory: str, names: Sequence[str]) -> None:
         with _convert_file_errors():
@@ -163,6 +218,12 @@ class DirectoryStore:
             (self.root / directory).rmdir()
 
 
+class _ClientSettings(NamedTuple):
+    credentials: frozenset[tuple[str, str]]
+    timeout_seconds: int
+    has_bulk_delete: bool
+
+
 class BucketStore:
     """An :class:`ObjectStore` in S3, configured by ``AWS_*`` environment variables."""
 
@@ -170,16 +231,21 @@ class BucketStore:
         self._bucket = bucket
         self._prefix = prefix
         self._environ = environ
-        self._clients: dict[int, S3Store] = {}  # by timeout, in seconds
+        self._clients: dict[_ClientSettings, S3Store] = {}
+        # Read again only after a failure, so a file that is being rewritten is unseen.
+        self._credentials: frozenset[tuple[str, str]] | None = None
         self._large_upload_seconds = 0.0  # how long the last one took
 
-    def _create_client(self, timeout_seconds: int) -> S3Store:
+    def _create_client(self, settings: _ClientSettings) -> S3Store:
         from obstore.store import S3Store  # noqa: PLC0415 -- optional
 
-        config, environ = self._credentials_from_file(), self._environ
+        config = cast("S3Config", dict(settings.credentials))
+        checksums = self._environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "")
         # A bucket with Object Lock rejects uploads without a checksum.
-        if environ.get("AWS_REQUEST_CHECKSUM_CALCULATION") != "when_required":
+        if checksums.lower() != "when_required":
             config["checksum_algorithm"] = "SHA256"
+        if not settings.has_bulk_delete:
+            config["disable_bulk_delete"] = True
         return S3Store(
             self._bucket,
             prefix=self._prefix or None,
@@ -188,49 +254,45 @@ class BucketStore:
                 "allow_http": True,
                 # A download may take any time, as long as data keeps arriving.
                 "timeout": timedelta(days=1),
-                "read_timeout": timedelta(seconds=timeout_seconds),
+                "read_timeout": timedelta(seconds=settings.timeout_seconds),
             },
             # Only hide isolated errors. The callers decide how long to keep trying.
             retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=2)},
         )
 
-    def _credentials_from_file(self) -> S3Config:
-        """Read the AWS shared credentials file, which the obstore library ignores."""
-        environ, parser = self._environ, configparser.RawConfigParser()
-        if "AWS_ACCESS_KEY_ID" in environ:
-            return {}
-        path = environ.get("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")
-        profile = environ.get("AWS_PROFILE", "default")
-        try:
-            parser.read(os.path.expanduser(path))
-        # Hide the parser's error message, which could quote secrets from the file.
-        except configparser.Error:
-            raise ValueError(f"{path} is not a valid AWS credentials file") from None
-        keys = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
-        return {  # type: ignore[return-value]  # obstore also accepts these names
-            key: parser.get(profile, key)
-            for key in keys
-            if parser.has_option(profile, key)
-        }
+    def _read_credentials(self) -> frozenset[tuple[str, str]]:
+        credentials = frozenset(read_profile_credentials(self._environ).items())
+        self._credentials = credentials
+        return credentials
 
-    def _request(self, send: Callable[[S3Store], T], upload_bytes: int = 0) -> T:
-        """Send a request, and repeat it with a longer timeout if it stalls."""
+    def _request(
+        self,
+        send: Callable[[S3Store], T],
+        upload_bytes: int = 0,
+        *,
+        has_bulk_delete: bool = True,
+    ) -> T:
+        """Send a request, and repeat it if it stalls or had outdated credentials."""
         is_large, seconds = upload_bytes >= _LARGE_UPLOAD_BYTES, _STALL_SECONDS
         seconds_max = 2 * _STALL_SECONDS + upload_bytes // _UPLOAD_BYTES_PER_SECOND_MIN
         # The timeout includes the time to send the body, whose progress is unknown.
         while is_large and seconds < min(2 * self._large_upload_seconds, seconds_max):
             seconds *= 4
+        if (credentials := self._credentials) is None:
+            credentials = self._read_credentials()
         while True:
             started = time.monotonic()
+            settings = _ClientSettings(credentials, seconds, has_bulk_delete)
             try:
-                client = self._clients.get(seconds) or self._create_client(seconds)
-                self._clients[seconds] = client
+                client = self._clients.get(settings) or self._create_client(settings)
+                self._clients[settings] = client
                 result = send(client)
             except (KeyboardInterrupt, SystemExit):
                 raise
             except BaseException as error:  # noqa: BLE001 -- a Rust panic is no Exception
-                # Start afresh, in case the credentials file was replaced.
-                self._clients = {}
+                self._clients, self._credentials = {}, None
+                if (credentials := self._read_credentials()) != settings.credentials:
+                    continue
                 if time.monotonic() - started < seconds or seconds >= seconds_max:
                     raise _convert_s3_error(error) from None
                 seconds *= 4
@@ -295,7 +357,12 @@ class BucketStore:
         self._request(lambda it: it.put(path, data, use_multipart=False), len(data))
 
     def delete(self, directory: str, names: Sequence[str]) -> None:
-        self._request(lambda it: it.delete([f"{directory}/{name}" for name in names]))
+        paths = [f"{directory}/{name}" for name in names]
+        try:
+            self._request(lambda it: it.delete(paths))
+        # Servers without bulk deletion, or without its checksum, fail in many ways.
+        except ArchiveError:
+            self._request(lambda it: it.delete(paths), has_bulk_delete=False)
 
 
 def _convert_s3_error(error: BaseException) -> ArchiveError:
@@ -321,7 +388,7 @@ def _convert_s3_error(error: BaseException) -> ArchiveError:
         if cause in str(error) and not codes:
             return ArchiveError(f"{summary}; {advice}")
     is_rejected = isinstance(error, ValueError) or (
-        _CLIENT_ERROR.search(summary) and codes not in ([], ["RequestTimeout"])
+        _CLIENT_ERROR.search(summary) and codes and codes[0] not in _TRANSIENT_CODES
     )
     return (ArchiveError if is_rejected else ArchiveUnreachable)(
         ": ".join([summary, *codes])

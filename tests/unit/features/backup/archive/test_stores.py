@@ -1,6 +1,7 @@
 """Archive URLs, the directory store, and the handling of S3 credentials."""
 
 import os
+import stat
 
 import pytest
 
@@ -14,6 +15,35 @@ from tests.unit.features.backup.archive.stores_helpers import check_store_contra
 def test_directory_store_makes_objects_readable_only_by_their_owner(tmp_path):
     check_store_contract(open_store(f"file://{tmp_path}/new/archive"))
     assert not any(path.stat().st_mode & 0o077 for path in tmp_path.rglob("*"))
+
+
+@pytest.mark.parametrize(
+    ("root", "directory", "file"),
+    [(0o2770, 0o770, 0o640), (0o2775, 0o700, 0o600), (0o770, 0o700, 0o600)],
+)
+def test_objects_are_shared_only_if_the_archive_is_set_up_for_one_group(
+    tmp_path, root, directory, file
+):
+    tmp_path.chmod(root)
+    open_store(f"file://{tmp_path}").put("timeline", "object", b"data")
+    paths = [tmp_path / "timeline", tmp_path / "timeline/object"]
+    modes = [path.stat().st_mode & 0o777 for path in paths]
+    assert modes == [directory, file]
+    assert stat.S_IMODE(tmp_path.stat().st_mode) == root
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_denied_access_names_both_uids_if_they_differ(tmp_path, monkeypatch, is_own):
+    def deny(path):
+        raise PermissionError(13, "Permission denied", str(path))
+
+    owner = tmp_path.stat().st_uid
+    monkeypatch.setattr(os, "listdir", deny)
+    monkeypatch.setattr(os, "geteuid", lambda: owner + (not is_own))
+    with pytest.raises(ArchiveError, match="Permission denied") as caught:
+        open_store(f"file://{tmp_path}").list_objects("hidden")
+    uids = f"belongs to UID {owner}, and this process has UID {owner + 1}"
+    assert (uids in str(caught.value)) != is_own
 
 
 @pytest.mark.parametrize(
