@@ -27,7 +27,12 @@ from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.progress import progress_bar
 from kvd.errors import ArchiveError, ArchiveUnreachable, StorageError, UpgradeRequired
 from kvd.features.backup.archive.encryption import load_key
-from kvd.features.backup.archive.planner import LATEST, Catalog, RecoveryTarget
+from kvd.features.backup.archive.planner import (
+    LATEST,
+    NO_BACKUP,
+    Catalog,
+    RecoveryTarget,
+)
 from kvd.features.backup.archive.replay import Progress, Restored, restore
 from kvd.features.backup.archive.retries import RetryingStore
 from kvd.features.backup.archive.stores import ObjectStore
@@ -169,12 +174,21 @@ def list_timelines(context: Context) -> None:
             raise ArchiveError(f"{url} is not an archive; try kvctl backup verify")
         for timeline in _read_timelines(context, store):
             if timeline.chain:
-                state = find_defect(store, timeline) or "ok"
+                state = _describe_state(store, timeline)
                 start, end = timeline.start_point, timeline.chain[-1].position.point
                 rows.append((timeline.name, str(start), str(end), state))
             else:
                 rows.append((timeline.name, "-", "-", "no base snapshot"))
     context.print_lines(*align_columns(rows))
+
+
+def _describe_state(store: ObjectStore, timeline: BackupTimeline) -> str:
+    try:
+        return find_defect(store, timeline) or "ok"
+    except ArchiveUnreachable:
+        raise
+    except ArchiveError as error:  # such as an object in an archival storage class
+        return f"cannot be read: {error}"
 
 
 def _read_timelines(context: Context, store: ObjectStore) -> Iterator[BackupTimeline]:
@@ -184,7 +198,7 @@ def _read_timelines(context: Context, store: ObjectStore) -> Iterator[BackupTime
             progress(done)
             yield timeline
     if not done:
-        raise ArchiveError("the archive holds no backup; check its URL")
+        raise ArchiveError(NO_BACKUP)
 
 
 def verify(context: Context) -> int:

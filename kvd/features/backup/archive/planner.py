@@ -30,6 +30,10 @@ from kvd.features.backup.archive.timelines import (
     timeline_names,
 )
 
+NO_BACKUP: Final = (
+    "the archive holds no backup; check its URL. If it was deleted from a bucket with "
+    "versioning, see docs/operations/backup.rst, Versioning and Object Lock"
+)
 _UNWATCHED_NS_MAX: Final = 600 * 10**9
 
 
@@ -85,7 +89,7 @@ def plan_restore(
     """
     catalog = Catalog(store)
     if not (found := catalog.near(LATEST if timeline else target, spares=1)):
-        raise ArchiveError("the archive holds no backup; check its URL")
+        raise ArchiveError(NO_BACKUP)
     highest = max(
         it.end._replace(revision=max(it.last.revision, it.last.v2_index))
         for it in found

@@ -5,6 +5,7 @@ import os
 import pytest
 
 from kvd.cli import restore
+from kvd.errors import ArchiveError
 from tests.unit.features.backup.commands_helpers import URL, capture, kvctl, live
 from tests.unit.features.backup.conftest import checksum, read_timelines
 
@@ -109,6 +110,25 @@ def test_commands_suggest_checking_a_url_that_holds_no_backup(tmp_path):
     ):
         assert status == 1
         assert "holds no backup; check its URL" in output
+
+
+def test_list_shows_the_other_timelines_beside_one_that_cannot_be_read(live, store):
+    store.objects.clear()
+    assert kvctl("save", URL)[0] == kvctl("save", URL)[0] == 0
+    frozen, _ = (it.name for it in read_timelines(store))
+    get = store.get
+
+    def get_unless_frozen(directory, name):
+        if directory == frozen:
+            raise ArchiveError("403 Forbidden: InvalidObjectState")
+        return get(directory, name)
+
+    store.get = get_unless_frozen
+    status, output = kvctl("list", URL)
+    _, first, second = output.splitlines()
+    assert status == 0
+    assert first.endswith("cannot be read: 403 Forbidden: InvalidObjectState")
+    assert second.endswith(" ok")
 
 
 def test_saving_a_backup_into_a_missing_directory_reports_the_file_path(live):
