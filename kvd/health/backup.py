@@ -15,6 +15,7 @@ LAG_SECONDS_MAX: Final = 60.0
 _LAG: Final = "kvd_backup_lag_seconds"
 _FAILING: Final = "kvd_backup_failing"
 _NOT_OWNER: Final = "kvd_backup_not_owner"
+_RETENTION_FAILING: Final = "kvd_backup_retention_failing"
 _LAST_SUCCESS: Final = "kvd_backup_last_success_timestamp_seconds"
 
 
@@ -32,6 +33,12 @@ def check_backup(observations: Sequence[Observation]) -> Iterator[Finding]:
                 )
         elif observed.state == "leader":
             yield _check_leader(observed, lag)
+            if observed.metric(_RETENTION_FAILING):
+                yield warning(
+                    f"{name} cannot delete expired backups, so the archive grows",
+                    f'look for "cannot delete expired backups" in the log of {name}, '
+                    "and allow deletions or set backup-retention to 0",
+                )
         elif observed.metric(_FAILING):
             yield warning(f"{name} cannot use the backup archive", _advice(observed))
 

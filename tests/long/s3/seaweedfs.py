@@ -14,6 +14,12 @@ BUCKET = "backups"
 _SERVICES = ("master", "volume", "filer", "s3")
 
 
+def signed_curl(url, method):
+    """Return the command that sends a request to S3 as the test's user."""
+    signature = ["--aws-sigv4", "aws:amz:us-east-1:s3", "-u", f"{KEY_ID}:{SECRET}"]
+    return ["curl", "-sf", "-X", method, *signature, url]
+
+
 @contextmanager
 def run_seaweedfs(directory, host=HOST):
     """Yield the endpoint of a SeaweedFS server that has one user and one bucket."""
@@ -30,8 +36,7 @@ def run_seaweedfs(directory, host=HOST):
     command += ["-master.volumeSizeLimitMB=64", "-volume.max=100"]
     command += [f"-{name}={port}" for name, port in ports.items()]
     endpoint = f"http://{host}:{ports['s3.port']}"
-    create = ["curl", "-sf", "-XPUT", "--aws-sigv4", "aws:amz:us-east-1:s3"]
-    create += ["-u", f"{KEY_ID}:{SECRET}", f"{endpoint}/{BUCKET}"]
+    create = signed_curl(f"{endpoint}/{BUCKET}", "PUT")
     with open(directory / "log", "wb") as log:
         server = subprocess.Popen(command, cwd=directory, stdout=log, stderr=log)
     try:

@@ -63,3 +63,11 @@ def test_backup_without_lag_is_not_ok_if_it_is_unverified_or_failing(
 ):
     member = observed(state, 0, restorable=restorable, failing=failing)
     assert [finding.level for finding in check_backup([member])] == [level]
+
+
+def test_failing_retention_is_a_warning_beside_a_restorable_backup():
+    leader = observed("leader", 0)
+    leader.metrics["kvd_backup_retention_failing", ()] = 1
+    restorable, retention = check_backup([leader])
+    assert (restorable.level, retention.level) == (Level.OK, Level.WARNING)
+    assert "cannot delete expired backups" in retention.message

@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from kvd.base.process.key_files import read_key_file
 from kvd.base.secret_text import decode_secret
 from kvd.errors import ArchiveCorrupt, ArchiveError
-from kvd.features.backup.archive.stores import ObjectStore
+from kvd.features.backup.archive.stores import ObjectStore, has_objects
 
 MAGIC: Final = b"kvd-aes1"
 BLOCK_BYTES: Final = 1 << 20
@@ -171,12 +171,16 @@ class EncryptingStore:
         self._store = store
         self._key = key
         self._suffix = "" if key is None else _SUFFIX + key.key_id
+        self._emptied: set[str] = set()  # directories of another key, without objects
 
     def list_directories(self) -> list[str]:
         names = []
         for stored in self._store.list_directories():
             name, _, key_id = stored.partition(_SUFFIX)
-            if _DIRECTORY.fullmatch(name):
+            if _DIRECTORY.fullmatch(name) and stored != name + self._suffix:
+                if stored in self._emptied or not has_objects(self._store, stored):
+                    self._emptied.add(stored)
+                    continue
                 check_key(self._key, key_id)
             names.append(name)
         return names

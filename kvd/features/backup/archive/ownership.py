@@ -29,7 +29,7 @@ from kvd.errors import (
 from kvd.features.backup.archive import claims, timelines
 from kvd.features.backup.archive.claims import NO_CLAIM, ArchiveClaim, generation_of
 from kvd.features.backup.archive.source import BackupSource
-from kvd.features.backup.archive.stores import ObjectStore
+from kvd.features.backup.archive.stores import ObjectStore, has_objects
 from kvd.features.backup.archive.timelines import BackupTimeline, Position
 from kvd.raft.messages import Entry
 from kvd.replica.storage.worker import Worker
@@ -120,6 +120,8 @@ def _survey(store: ObjectStore) -> _Survey:
         found = _Survey(head, generation_of(head.id), head.elapsed_ms)
     for name in reversed(names):
         timeline = timelines.read_timeline(store, all_claims, name)
+        if not timeline.chain and not has_objects(store, name):
+            continue
         found.generation = max(found.generation or 0, timeline.generation)
         found.elapsed_ms = max(found.elapsed_ms, timeline.last.elapsed_ms)
         if timeline.generation < found.generation:

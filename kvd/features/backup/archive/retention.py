@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import Final
 
+from kvd.errors import ArchiveError
 from kvd.features.backup.archive import claims
-from kvd.features.backup.archive.stores import ObjectStore
+from kvd.features.backup.archive.stores import ObjectStore, has_objects
 from kvd.features.backup.archive.timelines import (
     BackupTimeline,
     TimelineName,
@@ -20,6 +21,21 @@ from kvd.features.backup.archive.timelines import (
 
 VERIFIED_TIMELINES_MIN: Final = 2
 """How many later timelines must pass verification before one is deleted."""
+_EMPTY: Final = "it has no objects"
+
+
+def drop_empty(
+    store: ObjectStore, names: Sequence[str], defects: dict[str, str]
+) -> list[str]:
+    """
+    Return the timelines that have objects, and remember the others.
+
+    :param defects: as for :func:`delete_expired`. Empty timelines are listed only once.
+    """
+    for name in names:
+        if defects.get(name) != _EMPTY and not has_objects(store, name):
+            defects[name] = _EMPTY
+    return [name for name in names if defects.get(name) != _EMPTY]
 
 
 def delete_expired(
@@ -36,10 +52,13 @@ def delete_expired(
     :param cutoff_ms: the start of the retention period, in the archive's running time.
     :param defects: the results of recent downloads by timeline, with ``""`` for a good
         one. This function reuses and adds to them.
+    :raises ArchiveError: a request failed, or the store ignored a deletion.
     """
     names = [it for it in timeline_names(store) if TimelineName.parse(it).generation]
+    names = [it for it in names if defects.get(it) != _EMPTY]
     old = [it for it in names if TimelineName.parse(it).elapsed_ms <= cutoff_ms]
-    if len(old) <= 1:
+    recent = [it for it in names if TimelineName.parse(it).elapsed_ms > cutoff_ms]
+    if len(old) <= 1 or len(old := drop_empty(store, old, defects)) <= 1:
         return
     all_claims = claims.read_claims(store)
     read = partial(read_timeline, store, all_claims)
@@ -51,7 +70,7 @@ def delete_expired(
     successor = next(filter(is_restorable, map(read, reversed(old[1:]))), None)
     if successor is None:
         return
-    later = filter(is_restorable, map(read, names[len(old) :]))
+    later = filter(is_restorable, map(read, recent))
     kept = [successor, *islice(later, VERIFIED_TIMELINES_MIN - 1)]
     for timeline in reversed([it for it in expired if it.name < successor.name]):
         if len(kept) < VERIFIED_TIMELINES_MIN:
@@ -63,8 +82,10 @@ def delete_expired(
         # interrupted deletion leaves no timeline that looks restorable.
         store.delete(timeline.name, [link.name for link in timeline.chain[:1]])
         store.delete(timeline.name, store.list_objects(timeline.name))
+        if drop_empty(store, [timeline.name], defects):
+            raise ArchiveError(f"the store has kept objects of {timeline.name}")
         # Keep the claim under which the oldest timeline started, and all later ones.
-        start_ms = TimelineName.parse(names[0]).elapsed_ms
+        start_ms = TimelineName.parse(old[0]).elapsed_ms
         if unused := [it.name for it in all_claims if it.elapsed_ms < start_ms][1:]:
             store.delete(claims.DIRECTORY, unused)
         yield timeline.name

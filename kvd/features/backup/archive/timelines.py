@@ -29,7 +29,7 @@ import attrs
 
 from kvd.errors import ArchiveCorrupt, ArchiveError
 from kvd.features.backup.archive import claims
-from kvd.features.backup.archive.stores import ObjectStore
+from kvd.features.backup.archive.stores import ObjectStore, has_objects
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import ENTRIES_MAX, AppendEntries, Entry
 
@@ -231,8 +231,8 @@ def is_archive_directory(name: str) -> bool:
 
 
 def archive_exists(store: ObjectStore) -> bool:
-    """Return whether a store holds any backup, with a single request."""
-    return bool(timeline_names(store))
+    """Return whether a store holds any backup, usually with two requests."""
+    return any(has_objects(store, name) for name in reversed(timeline_names(store)))
 
 
 def _parse_links(
@@ -390,13 +390,13 @@ def save_snapshot(
 ) -> None:
     """Add a timeline without segments to an archive that no cluster owns."""
     names = [TimelineName.parse(name) for name in timeline_names(store)]
-    if any(name.generation for name in names):
+    if any(it.generation and has_objects(store, str(it)) for it in reversed(names)):
         raise ArchiveError(
             "this URL holds a continuous backup, to which only its owner writes; "
             "save to a file, or to another prefix or directory"
         )
     # Without an owner there is no running time, so that field numbers the backups.
-    number = names[-1].elapsed_ms + 1 if names else 0
+    number = max((it.elapsed_ms + 1 for it in names if not it.generation), default=0)
     position = Position(
         point.log_index, number, revision=point.revision, time_ns=point.time_ns
     )

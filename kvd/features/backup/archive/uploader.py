@@ -52,6 +52,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
+from enum import Enum, auto
 from functools import partial
 from typing import Final
 
@@ -62,7 +63,14 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from kvd.base.timers import Timers
-from kvd.errors import ArchiveCorrupt, ArchiveError, KvdError, NotOwner, Unavailable
+from kvd.errors import (
+    ArchiveCorrupt,
+    ArchiveError,
+    ArchiveUnreachable,
+    KvdError,
+    NotOwner,
+    Unavailable,
+)
 from kvd.features.backup.archive import timelines
 from kvd.features.backup.archive.claims import NO_CLAIM, generation_of
 from kvd.features.backup.archive.ownership import (
@@ -72,7 +80,7 @@ from kvd.features.backup.archive.ownership import (
 )
 from kvd.features.backup.archive.planner import LATEST, Catalog, find_routes
 from kvd.features.backup.archive.replay import proposal_time_ns
-from kvd.features.backup.archive.retention import delete_expired
+from kvd.features.backup.archive.retention import delete_expired, drop_empty
 from kvd.features.backup.archive.schedule import (
     RETRY_SECONDS,
     UPLOAD_SECONDS,
@@ -120,6 +128,14 @@ _TAKE_OVER_RPC: Final = "backup-take-over"
 _log: Final = Logger()
 
 
+class _Retention(Enum):
+    """How the leader's last attempt to delete expired timelines has ended."""
+
+    WORKING = auto()
+    RETRYING = auto()  # The store was unreachable once, which is not worth a report.
+    FAILING = auto()
+
+
 @attrs.define(kw_only=True, eq=False, slots=False)
 class Uploader:
     """
@@ -160,6 +176,7 @@ class Uploader:
         self._synced_at = 0.0
         self._is_outranked = False  # Whether a restore would yield another history.
         self._known_defects: dict[str, str] = {}  # for delete_expired
+        self._retention = _Retention.WORKING
         self.failures = 0
 
     # -- Lifecycle and status ----------------------------------------------------------
@@ -216,6 +233,7 @@ class Uploader:
             "kvd_backup_last_success_timestamp_seconds": self.restorable_ns / 1e9,
             "kvd_backup_failing": self.is_failing,
             "kvd_backup_not_owner": any(it.error and it.is_not_owner for it in tasks),
+            "kvd_backup_retention_failing": self._is_retention_failing,
             "kvd_backup_failures_total": self.failures,
         }
 
@@ -245,6 +263,10 @@ class Uploader:
         """Whether this member has a problem with the archive, which it has logged."""
         return bool(self._schedule.syncing.error or self._schedule.managing.error)
 
+    @property
+    def _is_retention_failing(self) -> bool:
+        return self._tenure is not None and self._retention is _Retention.FAILING
+
     def _check_leadership(self) -> None:
         term = self._node.term if self._node.is_leader and self._timers.running else 0
         if self._tenure and self._tenure.term != term:
@@ -255,6 +277,7 @@ class Uploader:
             self._tenure = Tenure(
                 self._source, self._store, self._log_worker, self._randbelow, term
             )
+            self._retention = _Retention.WORKING
             self._schedule.syncing.resume()
             self._run_sync().addErrback(self._on_bug)
 
@@ -517,7 +540,13 @@ class Uploader:
         schedule.verification_started(now)
         # If even listing fails, the archive is unreachable, and a new base cannot help.
         is_complete = is_thorough or self.is_failing
-        plan = partial(_plan_restore, self._store, cursor.timeline, is_complete)
+        plan = partial(
+            _plan_restore,
+            self._store,
+            cursor.timeline,
+            is_complete,
+            self._known_defects,
+        )
         claim, timeline, chosen = await tenure.call(plan, self._base_worker)
         if claim != tenure.claim:
             self._distrust_timeline()
@@ -696,20 +725,28 @@ class Uploader:
             self.failures += 1
             _log.warn("cannot delete expired backups: {error}", error=error)
             self._schedule.pruning_failed(now)
+            is_isolated = self._retention is _Retention.WORKING and isinstance(
+                error, ArchiveUnreachable
+            )
+            self._retention = _Retention.RETRYING if is_isolated else _Retention.FAILING
+        else:
+            self._retention = _Retention.WORKING
 
 
 def _plan_restore(
-    store: ObjectStore, name: str, is_complete: bool
+    store: ObjectStore, name: str, is_complete: bool, defects: dict[str, str]
 ) -> tuple[str, BackupTimeline, BackupTimeline]:
     """
     Return the valid claim, a named timeline, and the one that a restore would choose.
 
     :param is_complete: False to save requests by ignoring all but recent timelines.
+    :param defects: as for ``delete_expired``.
     """
     catalog = Catalog(store)
     if not is_complete:
-        earlier = sum(it < name for it in catalog.names)
-        del catalog.names[: max(0, earlier - _RECENT_TIMELINES)]
+        count = sum(it <= name for it in catalog.names)
+        recent = catalog.names[:count][-1 - _RECENT_TIMELINES :]
+        catalog.names = recent + drop_empty(store, catalog.names[count:], defects)
     found, timeline = catalog.near(LATEST), catalog.read(name)
     chosen = find_routes(found, LATEST)[0].timeline if found else timeline
     return catalog.claims[0].id if catalog.claims else "", timeline, chosen

@@ -23,11 +23,14 @@ class MemoryStore:
 
     :ivar fault: ``down``, ``unreadable``, or ``timeout`` to store objects but report a
         failure.
+    :ivar lingering: directories that are listed even without objects, as MinIO does
+        in a bucket with versioning.
     """
 
     def __init__(self):
         self.objects = {}
         self.fault = ""
+        self.lingering = set()
 
     def _check(self, *faults):
         if self.fault in faults:
@@ -35,7 +38,7 @@ class MemoryStore:
 
     def list_directories(self):
         self._check("down")
-        return list({directory for directory, _ in self.objects})
+        return list({directory for directory, _ in self.objects} | self.lingering)
 
     def list_objects(self, directory, after="", limit=None):
         self._check("down")
