@@ -42,7 +42,7 @@ jobs:
           - target: file-systems
             packages: xfsprogs btrfs-progs
           - target: s3
-            conda: seaweedfs
+            conda: seaweedfs minio-server
     container:
       image: debian:12
       options: --privileged --init --shm-size=1g
