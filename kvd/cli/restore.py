@@ -18,7 +18,7 @@ from kvd.cli.kvctl.command import CliCommand, Context
 from kvd.cli.kvctl.commands.backup import load, source_from_flags
 from kvd.cli.kvctl.commands.table import SOURCE_OPTIONS
 from kvd.cli.kvctl.errors import CommandError
-from kvd.cli.kvctl.flags import PATH, argument, flag, integer, option
+from kvd.cli.kvctl.flags import PATH, argument, flag, integer, nonempty, option
 from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
 from kvd.config import BUMP_REVISION_MAX, Config
@@ -30,15 +30,8 @@ from kvd.features.backup.restore.new_cluster import NewCluster
 from kvd.replica.storage.data_dir import StorageSettings
 
 
-def _target(text: str) -> str:
-    """Reject an empty target, such as an unset shell variable."""
-    if not text:
-        raise click.BadParameter("it is empty; omit it to restore the latest state.")
-    return text
-
-
 def _target_option(name: str, metavar: str, description: str) -> click.Option:
-    return click.Option([name], metavar=metavar, help=description, type=_target)
+    return click.Option([name], metavar=metavar, help=description, type=nonempty)
 
 
 _HOST_NAME: Final = re.compile(r"(?<=:)//(?!localhost:|[0-9.]+:)[-\w.]+")
