@@ -89,7 +89,8 @@ class _OptionReader:
 
 def _pairs(mapping: yaml.MappingNode) -> Iterator[tuple[yaml.Node, yaml.Node]]:
     """Yield a mapping's own pairs, and then the others that ``<<`` merges into it."""
-    names, merged = set(), []
+    names: set[str] = set()
+    merged: list[yaml.MappingNode] = []
     for key, value in mapping.value:
         sources = value.value if isinstance(value, yaml.SequenceNode) else [value]
         are_mappings = all(isinstance(item, yaml.MappingNode) for item in sources)
