@@ -113,6 +113,23 @@ def test_unit_can_write_configured_directories_but_not_the_system():
     assert unit_setting("kvd.service", "PrivateTmp") == "yes"
 
 
+def test_member_without_a_quorum_holds_up_no_target_and_no_backup():
+    """A target is ordered after a wanted unit that has default dependencies."""
+    assert unit_setting("kvd.service", "DefaultDependencies") == "no"
+    assert unit_setting("kvd.service", "Conflicts") == "shutdown.target"
+    assert unit_setting("kvd.service", "Before") == "shutdown.target"
+    assert "basic.target" in unit_setting("kvd.service", "After").split()
+    assert "After=" not in (DEPLOY / "kvd-backup.service").read_text(encoding="utf-8")
+
+
+def test_unit_keeps_its_record_of_mounts_outside_the_data_directory():
+    data, state = unit_setting("kvd.service", "StateDirectory").split()
+    assert unit_setting("kvd.service", "WorkingDirectory") == f"/var/lib/{data}"
+    assert (
+        unit_setting("kvd.service", "Environment") == f"XDG_STATE_HOME=/var/lib/{state}"
+    )
+
+
 def test_unit_reloads_with_nothing_but_a_shell():
     unit = (DEPLOY / "kvd.service").read_text(encoding="utf-8")
     (line,) = re.findall(r"ExecReload=(.*)", unit)
