@@ -11,6 +11,7 @@ from __future__ import annotations
 from json import detect_encoding
 from typing import BinaryIO, Final
 
+_LINE_BYTES_MAX: Final = 4096
 _BLANKS: Final = " \t\n\v\f\r\xa0\u200b\u3000\ufeff"
 
 
@@ -28,13 +29,17 @@ def read_secret_line(stream: BinaryIO) -> str:
     Read one line and no more, by the rule of :func:`decode_secret`.
 
     Bytes that are not UTF-8 become surrogates, as in a command-line argument.
+
+    :raises ValueError: the line is too long for a password.
     """
-    line = stream.readline()
+    line = stream.readline(_LINE_BYTES_MAX)
     encoding = detect_encoding(line)
     # In UTF-16, a line does not end at the byte 0x0a.
-    while not line.decode(encoding, "ignore").endswith("\n") and (
-        more := stream.read(1)
-    ):
+    while not line.decode(encoding, "ignore").endswith("\n"):
+        if len(line) >= _LINE_BYTES_MAX:
+            raise ValueError(f"the line is longer than {_LINE_BYTES_MAX} bytes")
+        if not (more := stream.read(1)):
+            break
         line += more
     errors = "surrogateescape" if encoding.startswith("utf-8") else "replace"
     return line.decode(encoding, errors).strip(_BLANKS)

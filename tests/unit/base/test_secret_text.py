@@ -33,3 +33,10 @@ def test_line_keeps_bytes_that_are_not_utf_8():
 
 def test_truncated_utf_16_line_is_no_error():
     assert read_secret_line(io.BytesIO(b"\xff\xfea\0b")) == "a\ufffd"
+
+
+def test_overlong_line_is_rejected_without_reading_the_rest():
+    stream = io.BytesIO(bytes(1 << 20))
+    with pytest.raises(ValueError, match="longer than 4096 bytes"):
+        read_secret_line(stream)
+    assert stream.tell() == 4096
