@@ -31,6 +31,9 @@ class FakeMachine(Machine):
             raise FileNotFoundError(errno.ENOENT, "No such file or directory", path)
         return self.files[path]
 
+    def peek_file(self, path: str) -> bytes:
+        return self.files.get(path, b"")
+
     def expand_path(self, path: str) -> str:
         return path
 
@@ -44,4 +47,7 @@ class FakeMachine(Machine):
         return data_dir in self.proxies
 
     def is_usable(self, data_dir: str, wal_dir: str) -> bool:
+        return False
+
+    def is_deleted_at_stop(self, path: str) -> bool:
         return False

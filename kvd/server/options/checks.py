@@ -20,6 +20,7 @@ from kvd.config.values import check_url
 from kvd.errors import ArchiveError
 from kvd.features.backup.archive.stores import open_store
 from kvd.net.client_core import parse_endpoint
+from kvd.server.options.machine import Machine
 from kvd.server.options.schemes import scheme_problems
 
 # etcd has the same upper limit for election-timeout.
@@ -94,6 +95,26 @@ def proxy_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str
             "a proxy forwards TCP and cannot terminate TLS; listen on an http URL, "
             f"which passes TLS through to the members, or {instead}",
         )
+
+
+def deleted_at_stop_problems(
+    config: Config, given: Mapping[str, Setting], machine: Machine
+) -> Iterator[str]:
+    """Yield an error for each place whose data systemd would delete at every stop."""
+    scheme, _, archive = config.backup_url.partition("://")
+    for option, path in (
+        ("data-dir", config.data_dir),
+        ("wal-dir", config.wal_dir),
+        ("backup-url", archive if scheme == "file" else ""),
+        ("audit-log", config.audit_log),
+    ):
+        if path and machine.is_deleted_at_stop(path):
+            yield format_problem(
+                given,
+                option,
+                "systemd deletes the unit's /tmp, /var/tmp and /run/kvd at each stop; "
+                "choose a lasting place, such as /var/lib/kvd",
+            )
 
 
 def _missing_port_problems(config: Config, *, proxy: bool) -> Iterator[str]:

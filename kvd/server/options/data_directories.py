@@ -7,6 +7,7 @@ overlooked the data there would serve an empty store.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -57,8 +58,30 @@ def hidden_data_problems(
             f"data-dir: {config.data_dir} is empty, but {used} may hold this "
             f"member's data; set data-dir to {used}, or move that directory. "
             "If it is etcd's, kvd leaves it unchanged and says how to migrate it. "
-            f"To start without that data, pass --data-dir {config.data_dir}"
+            f"To start without that data, pass --data-dir "
+            f"{shlex.quote(config.data_dir)}"
         )
+
+
+def ignored_restore_problems(
+    config: Config, settings: SettingsCollector, machine: Machine
+) -> Iterator[str]:
+    """
+    For a directory with data, yield an error if a restore was meant to replace it.
+
+    etcd's recovery scripts remove and restore only etcd's directory. An older restore
+    is left from a drill, and must not stop the member at an unattended restart.
+    """
+    if machine.is_unused_restore(config.data_dir, config.wal_dir):
+        return
+    for other in dict.fromkeys(_etcd_directories(config, settings, machine)):
+        restore = machine.expand_path(other)
+        is_unused = machine.is_unused_restore(restore, config.wal_dir)
+        if is_unused and machine.is_newer(restore, config.data_dir, config.wal_dir):
+            yield (
+                f"data-dir: {restore} was restored after the last use of "
+                f"{config.data_dir}; move aside the one that you do not want"
+            )
 
 
 def _has_default_data_dir(given: Mapping[str, Setting]) -> bool:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import socket
+from pathlib import Path
 from typing import Final
 
 import attrs
 
 from kvd.base.disk import RealDisk
+from kvd.base.mount_table import read_mounts
 from kvd.base.process.cgroup import usable_memory_bytes
 from kvd.config.setting import FILE_BYTES_MAX
 from kvd.errors import StorageError
@@ -17,6 +19,8 @@ from kvd.replica.storage.etcd_files import DATABASE, is_unconverted, reject_etcd
 
 IDENTITY_FILE: Final = "member/identity"
 PROXY_DIRECTORY: Final = "proxy"
+_MOUNTS: Final = "/proc/self/mountinfo"
+_RUNTIME_DIRECTORY: Final = "/run/kvd"
 # A documentation address (RFC 5737), used only to look up the default route.
 _ROUTE_PROBE_ADDRESS: Final = ("203.0.113.1", 9)
 
@@ -37,6 +41,14 @@ class Machine:
         """Return a configuration file, or one byte more than its size limit."""
         with open(path, "rb") as file:
             return file.read(FILE_BYTES_MAX + 1)
+
+    def peek_file(self, path: str) -> bytes:
+        """Return the start of a file, or nothing if it is unreadable or a pipe."""
+        try:
+            path = self._join(path)
+            return self.read_file(path) if os.path.isfile(path) else b""
+        except OSError:
+            return b""
 
     def expand_path(self, path: str) -> str:
         """Expand a leading ``~``, unless a directory of that very name exists."""
@@ -95,6 +107,31 @@ class Machine:
         """Return whether etcd's tools restored a directory, and no member ran on it."""
         is_converted = os.path.exists(self._join(data_dir, IDENTITY_FILE))
         return not is_converted and self.is_usable(data_dir, wal_dir)
+
+    def is_newer(self, directory: str, data_dir: str, wal_dir: str) -> bool:
+        """Return whether a directory was put in place after a member's last write."""
+        member = self._join(data_dir, "member")
+        wal = self._join(wal_dir) if wal_dir else os.path.join(member, "wal")
+        try:
+            files = [*Path(member).iterdir(), *Path(wal).iterdir()]
+            used_ns = max(file.stat().st_mtime_ns for file in files)
+            return os.stat(self._join(directory)).st_ctime_ns > used_ns
+        except (OSError, ValueError):
+            return False
+
+    def is_deleted_at_stop(self, path: str) -> bool:
+        """Return whether a path is in its unit's private /tmp, or runtime directory."""
+        real = Path(os.path.realpath(self._join(path)))
+        if real.is_relative_to(_RUNTIME_DIRECTORY):
+            return os.environ.get("RUNTIME_DIRECTORY") == _RUNTIME_DIRECTORY
+        mounts = read_mounts(_MOUNTS)
+        points = (point for point in (real, *real.parents) if point in mounts)
+        source = next((str(mounts[point].root) for point in points), "")
+        # The member of a test may run in the private /tmp of a CI service.
+        is_own_unit = "-kvd.service-" in source or (
+            os.environ.get("SYSTEMD_EXEC_PID") == str(os.getpid())
+        )
+        return "/systemd-private-" in source and is_own_unit
 
     def _join(self, *parts: str) -> str:
         return os.path.join(self.run_dir, *parts)

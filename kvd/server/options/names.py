@@ -25,26 +25,32 @@ _TLS_KEYS: Final = (
     "auto-tls",
     "ca-file",
 )
-# Maps the nested sections of etcd's configuration file, and their keys, to option
-# names. The TLS sections also accept some names that etcd has only as flags, such as
-# client-crl-file, so that a security restriction in a file is never ignored.
+_CLIENT_KEYS: Final = {
+    **{key: key for key in _TLS_KEYS},
+    "allowed-cn": "client-cert-allowed-cn",
+    "allowed-hostname": "client-cert-allowed-hostname",
+    "crl-file": "client-crl-file",
+}
+_PEER_KEYS: Final = {
+    **{key: f"peer-{key}" for key in _TLS_KEYS},
+    "allowed-cn": "peer-cert-allowed-cn",
+    "allowed-hostname": "peer-cert-allowed-hostname",
+    "skip-client-san-verification": "peer-skip-client-san-verification",
+    "crl-file": "peer-crl-file",
+    "cert-allowed-cn": "peer-cert-allowed-cn",
+    "cert-allowed-hostname": "peer-cert-allowed-hostname",
+}
+TLS_SECTIONS: Final = {
+    f"{port}-transport-security": keys | {option: option for option in keys.values()}
+    for port, keys in (("client", _CLIENT_KEYS), ("peer", _PEER_KEYS))
+}
+"""
+Maps etcd's TLS sections, and their keys, to option names. An option's own name is a key
+too, although etcd ignores it there.
+"""
+# Maps all nested sections of etcd's configuration file in the same way.
 SECTIONS: Final = {
-    "client-transport-security": {
-        **{key: key for key in _TLS_KEYS},
-        "allowed-cn": "client-cert-allowed-cn",
-        "allowed-hostname": "client-cert-allowed-hostname",
-        "client-crl-file": "client-crl-file",
-        "client-cert-allowed-hostname": "client-cert-allowed-hostname",
-    },
-    "peer-transport-security": {
-        **{key: f"peer-{key}" for key in _TLS_KEYS},
-        "allowed-cn": "peer-cert-allowed-cn",
-        "allowed-hostname": "peer-cert-allowed-hostname",
-        "skip-client-san-verification": "peer-skip-client-san-verification",
-        "crl-file": "peer-crl-file",
-        "cert-allowed-cn": "peer-cert-allowed-cn",
-        "cert-allowed-hostname": "peer-cert-allowed-hostname",
-    },
+    **TLS_SECTIONS,
     "socket-options": {
         "reuse-port": "socket-reuse-port",
         "reuse-address": "socket-reuse-address",

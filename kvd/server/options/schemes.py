@@ -78,6 +78,37 @@ def _port_tls_problems(
         )
 
 
+def unenforced_certificate_problems(
+    config: Config, given: Mapping[str, Setting]
+) -> Iterator[str]:
+    """Yield an error for a port that is told to check certificates, but never would."""
+    clients, peers = tls_settings(config)
+    # The metrics port shares the clients' CA, and may be the one that it is meant for.
+    is_ca_for_clients = not _first_https_url(config.listen_metrics_urls)
+    if _checks_certificates(clients) or (clients.trusted_ca_file and is_ca_for_clients):
+        yield from _plain_port_problems("client", config.client_urls, given)
+    # Templates set the peers' options even for a sole member whose port is on loopback.
+    # Their CA alone proves nothing, since it also verifies the peers that are dialed.
+    if _checks_certificates(peers) and unauthenticated_peer_urls(config):
+        yield from _plain_port_problems("peer", config.listen_peer_urls, given)
+
+
+def _checks_certificates(tls: TlsSettings) -> bool:
+    return tls.client_cert_auth or bool(tls.allowed_cn or tls.allowed_hostname)
+
+
+def _plain_port_problems(
+    port: str, urls: Sequence[str], given: Mapping[str, Setting]
+) -> Iterator[str]:
+    if any(url.startswith("http:") for url in urls) and not _first_https_url(urls):
+        yield format_problem(
+            given,
+            f"listen-{port}-urls",
+            "certificates are required, but no URL is https, so anyone could connect; "
+            f"use an https URL, or remove the options for checking {port} certificates",
+        )
+
+
 def _first_https_url(urls: Sequence[str]) -> str:
     """Return the first https URL, or an empty string."""
     return next((url for url in urls if url.startswith("https:")), "")

@@ -59,7 +59,7 @@ class SettingsCollector:
         self.unread = False
         # True if the error may be temporary, such as a disk that is not mounted yet.
         self.is_transient = False
-        self.has_unknown = False  # True if an option's name is unknown.
+        self.unknown: list[tuple[str, Setting]] = []  # The names that set no option.
         self._ignored: dict[str, Setting] = {}
         # The nonempty values in the configuration file, or None without a file.
         self.file_values: dict[str, str] | None = None
@@ -124,12 +124,8 @@ class SettingsCollector:
             option = BY_NAME.get(current_option_name(name))
             where = f"{VARIABLE} {variable}"
             if option is not None and option.kvd_only and prefix == "ETCD":
-                self.has_unknown = True
-                # A cluster that was meant to have a password must not start open.
-                is_fatal = name == "root-password-file" and not environ.get(
-                    f"KVD_{rest}"
-                )
-                (self.problems if is_fatal else self.warnings).append(
+                self.unknown.append((name, Setting(environ[variable], where)))
+                self.warnings.append(
                     f"{where} is ignored because this is not an etcd option; set "
                     f"KVD_{rest} instead"
                 )
@@ -184,7 +180,7 @@ class SettingsCollector:
         elif name in UNSUPPORTED_BY_NAME:
             self._add_unsupported(UNSUPPORTED_BY_NAME[name], given)
         else:
-            self.has_unknown = True
+            self.unknown.append((name, given))
             self.warnings.append(_unknown_option_warning(name, given))
 
     def _add_unsupported(self, option: UnsupportedOption, given: Setting) -> None:

@@ -6,6 +6,9 @@ import shutil
 
 import pytest
 
+from kvd.errors import ConfigError
+from kvd.server.options.load import load
+from kvd.server.options.machine import Machine
 from tests.integration.conftest import run
 from tests.support.restores import ETCDCTL, KVD, restore, write_snapshot
 from tests.support.servers import (
@@ -105,3 +108,25 @@ def test_second_restore_into_etcds_default_directory_ends_above_the_first(tmp_pa
             revisions.append(int(header["revision"]))
         shutil.rmtree(server.location.directory / "m1.etcd")
     assert revisions == sorted(set(revisions))
+
+
+def test_restore_is_ignored_after_a_drill_but_not_after_a_recovery_script(tmp_path):
+    (server,) = cluster(Implementation.KVD, tmp_path, 1)
+    del server.options["data-dir"]
+    directory = server.location.directory
+
+    def load_options():
+        machine = Machine(run_dir=str(directory))
+        return load(flags=[("name", "m1")], environ={}, machine=machine)
+
+    start_all([server])
+    try:
+        restore(ETCDCTL, write_snapshot(tmp_path), server)
+        call_v3(server, "kv/put", key="aw==")
+    finally:
+        server.kill()
+    assert load_options().config.data_dir == "m1.kvd"
+    shutil.rmtree(directory / "m1.etcd")
+    restore(ETCDCTL, write_snapshot(tmp_path), server)
+    with pytest.raises(ConfigError, match=r"m1\.etcd was restored after the last use"):
+        load_options()

@@ -231,7 +231,7 @@ def test_a_wrong_command_line_is_exit_status_2(capsys):
 
 def test_error_list_is_truncated_after_100_lines(capsys, tmp_path):
     file = tmp_path / "kvd.yml"
-    file.write_text("a: 1\n" * 1000)
+    file.write_text("".join(f"a: {number}\n" for number in range(1000)))
     status, _, err = parse_and_exit(capsys, "--config", str(file))
     assert status == 1
     assert len(err.splitlines()) == 101

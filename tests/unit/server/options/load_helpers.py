@@ -34,6 +34,8 @@ REQUIRED_SETTINGS = {
     "cert-file": "c",
     "key-file": "k",
     "trusted-ca-file": "a",
+    "listen-client-urls": "https://127.0.0.1:8",
+    "listen-client-http-urls": "https://127.0.0.1:6",
     "peer-cert-file": "c",
     "peer-key-file": "k",
     "peer-trusted-ca-file": "a",

@@ -1,6 +1,7 @@
 """A new member does not start while its options hide a directory that has data."""
 
 import errno
+import os
 
 import pytest
 
@@ -88,3 +89,43 @@ def test_data_of_the_member_named_default_affects_no_other_member(create, conten
     create(f"default.etcd/{content}")
     loaded = load(flags=[("name", "one")], environ={})
     assert loaded.config.data_dir == "one.kvd"
+
+
+class MachineWithRestore(machine.Machine):
+    """Takes any file of etcd for a restore, which only etcd's tools can write."""
+
+    def is_usable(self, data_dir, wal_dir):
+        return os.path.exists(f"{data_dir}/{ETCD}")
+
+
+@pytest.mark.parametrize(
+    ("file", "environ", "data_dir", "restore"),
+    [
+        ("{}", {}, "default.kvd", "default.etcd"),
+        ("name: one", {"KVD_DEFAULT_DATA_DIR": "image"}, "image", "one.etcd"),
+        ("data-dir: own", DEBIAN, "debian", "own"),
+    ],
+)
+def test_restore_beside_the_data_stops_the_member_only_if_it_is_newer(
+    create, file, environ, data_dir, restore
+):
+    def load_after_last_write(seconds_after_restore):
+        written = os.stat(restore).st_ctime + seconds_after_restore
+        for path in ("member/wal", KVD):
+            os.utime(f"{data_dir}/{path}", (0, 0))
+        os.utime(f"{data_dir}/member/wal/segment", (written, written))
+        flags = [("config", "kvd.yml")]
+        return load(flags=flags, environ=environ, machine=MachineWithRestore())
+
+    create("kvd.yml", file)
+    for path in (
+        f"{data_dir}/{KVD}",
+        f"{data_dir}/member/wal/segment",
+        f"{restore}/{ETCD}",
+    ):
+        create(path)
+    with pytest.raises(
+        ConfigError, match=f"{restore} was restored after .* {data_dir}"
+    ):
+        load_after_last_write(-1)
+    assert load_after_last_write(+1).config.data_dir == data_dir

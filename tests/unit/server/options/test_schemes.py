@@ -67,8 +67,55 @@ def test_client_cert_auth_requires_a_trusted_ca():
         )
 
 
-def test_certificates_with_http_urls_cause_only_a_warning():
-    given = (*PAIR, ("client-cert-auth", "true"), ("trusted-ca-file", "a.pem"))
+CA = ("trusted-ca-file", "a.pem")
+PEER_CA = ("peer-trusted-ca-file", "a.pem")
+PEER_AUTH = (PEER_CA, ("peer-client-cert-auth", "true"))
+EXPOSED = ("listen-peer-urls", "http://10.0.0.1:2380")
+
+
+@pytest.mark.parametrize(
+    ("port", "flags"),
+    [
+        ("client", (*PAIR, CA, ("client-cert-auth", "true"))),
+        ("client", (CA,)),
+        ("client", (("ca-file", "a.pem"),)),
+        ("client", (("client-cert-allowed-cn", "ann"),)),
+        ("peer", (*PEER_AUTH, EXPOSED)),
+        ("peer", (PEER_CA, ("peer-cert-allowed-hostname", "a"), EXPOSED)),
+    ],
+)
+def test_port_that_must_check_certificates_needs_an_https_url(port, flags):
+    (line,) = config_errors(*flags)
+    assert line.startswith(f"listen-{port}-urls: certificates are required, but no URL")
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        PAIR,
+        PEER_AUTH,
+        (PEER_CA, EXPOSED),
+        (*PAIR, CA, ("listen-metrics-urls", "https://127.0.0.1:2381")),
+        (CA, ("listen-client-urls", "unix:///run/kvd.sock"), CLIENT[1]),
+        (CA, *PEER_AUTH, EXPOSED, ("proxy", "on")),
+    ],
+    ids=[
+        "no check is requested",
+        "peers on loopback",
+        "CA for dialing peers",
+        "CA for the metrics port",
+        "Unix socket",
+        "proxy",
+    ],
+)
+def test_tls_options_without_an_https_url_pass_if_they_leave_nothing_open(flags):
+    config = load_flags(*flags).config
+    assert not any(url.startswith("https:") for url in config.client_urls)
+
+
+def test_http_url_beside_an_https_one_causes_only_a_warning():
+    urls = ("listen-client-urls", "http://localhost:2379,https://10.0.0.1:2379")
+    given = (*PAIR, ("client-cert-auth", "true"), CA, urls, CLIENT[1])
     files, requesting = load_flags(*given).warnings
     assert files == (
         "the scheme of client url http://localhost:2379 is HTTP while key/cert files "
@@ -96,7 +143,7 @@ peer-transport-security:
   allowed-cn: kvd peer
 """
     config = load(
-        flags=[("config", "kvd.yml")],
+        flags=[("config", "kvd.yml"), *CLIENT],
         environ={},
         machine=FakeMachine(files={"kvd.yml": file}),
     ).config
