@@ -17,6 +17,7 @@ from typing import BinaryIO, Final, NamedTuple, TextIO
 
 from kvd.base.gocompat.strings import printable
 from kvd.base.secret_text import read_secret_line
+from kvd.cli.kvctl.errors import CommandError
 
 ERROR_HANDLER: Final = "kvctl"
 """
@@ -128,7 +129,10 @@ def prompt_password(streams: Streams, prompt: str) -> str:
             raise
     # Bypass the buffer, so that a child process can read the rest of the input.
     unbuffered: BinaryIO = getattr(streams.stdin, "raw", streams.stdin)
-    return read_secret_line(unbuffered)
+    try:
+        return read_secret_line(unbuffered)
+    except ValueError as error:
+        raise CommandError(f"expected a password on standard input: {error}") from None
 
 
 def read_credentials(
