@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
+from types import SimpleNamespace
+
 import pytest
 from h2.errors import ErrorCodes
 from h2.events import DataReceived, ResponseReceived, StreamReset
@@ -32,12 +35,21 @@ CLOSED = Failure(ConnectionDone())
 class RemoteSite:
     """A site with one HTTP/1 client. It is also the endpoint of its resource."""
 
-    def __init__(self):
-        self.clock, self.attempts = Clock(), []
+    def __init__(self, members="", **options):
+        self.clock, self.attempts, self.tried = Clock(), [], ""
+        endpoints = [SimpleNamespace(connect=partial(self.dial, it)) for it in members]
+        resource = remote_resource(self.clock, endpoints or self, **options)
         self.web = Site(Resource(), reactor=Clock())
-        self.web.resource.putChild(b"kvd", remote_resource(self.clock, self))
+        self.web.resource.putChild(b"kvd", resource)
+        self.reconnect()
+
+    def reconnect(self):
         self.channel, self.client = self.web.buildProtocol(None), Transport()
         self.channel.makeConnection(self.client)
+
+    def dial(self, member, factory):
+        self.tried += member
+        return self.connect(factory)
 
     def connect(self, factory):
         self.factory = factory
@@ -324,3 +336,66 @@ def test_remote_resource_rejects_a_url_and_swapped_arguments(site):
         remote_resource(site.clock, "http://127.0.0.1:2379")
     with pytest.raises(TypeError, match="reactor must"):
         remote_resource(site, site.clock)
+    with pytest.raises(TypeError, match="a list of them"):
+        remote_resource(site.clock, [site, "http://127.0.0.1:2379"])
+    with pytest.raises(ValueError, match="empty"):
+        remote_resource(site.clock, [])
+    with pytest.raises(TypeError, match="forward_credentials"):
+        remote_resource(site.clock, site, forward_credentials="no")
+
+
+def test_unsent_request_goes_to_the_next_member_and_so_do_later_ones():
+    site = RemoteSite("abc").send("PUT", "/a", FORM, "value=1")
+    site.attempts.pop().errback(ConnectError())
+    site.clock.advance(CHECK_SECONDS)
+    relay = site.accept()
+    assert relay.transport.value().endswith(b"\r\n\r\nvalue=1")
+    relay.dataReceived(OK + b"Content-Length: 0\r\n\r\n")
+    assert site.response().status == 200
+    assert site.fetch(Port(), "GET", "/v2/keys/missing").status == 404
+    site.send()
+    assert site.tried == "abccc"
+
+
+def test_request_gets_503_once_every_member_has_been_tried():
+    site = RemoteSite("ab").send()
+    for _ in "ab":
+        site.attempts.pop().errback(ConnectError())
+    assert (site.response().status, site.tried) == (503, "ab")
+
+
+@pytest.mark.parametrize("failure", ["lost", "truncated", "server error", "hung"])
+def test_sent_request_is_not_repeated_but_later_ones_avoid_its_member(failure):
+    site = RemoteSite("abc")
+    relays = []
+    for _ in range(2):
+        site.reconnect()
+        relays.append((site.send("PUT").accept(), site.channel))
+    for relay, channel in relays:
+        if failure == "truncated":
+            relay.dataReceived(STREAM)
+        elif failure == "server error":
+            relay.dataReceived(b"HTTP/1.1 503 No leader\r\nContent-Length: 0\r\n\r\n")
+        (channel if failure == "hung" else relay).connectionLost(CLOSED)
+    assert site.tried == "aa"
+    site.reconnect()
+    site.send()
+    assert site.tried == "aab"
+
+
+def test_site_can_keep_every_credential_to_itself():
+    headers = (
+        "Authorization: Basic secret\r\nGrpc-Metadata-Token: secret\r\n"
+        "Grpc-Metadata-Authorization: secret\r\nCookie: session=secret\r\n"
+        "Grpc-Metadata-Has-Password: secret\r\n"
+    )
+    for forward_credentials, count in ((True, 5), (False, 0)):
+        site = RemoteSite(forward_credentials=forward_credentials)
+        sent = site.send("GET", "/a", headers).accept().transport.value()
+        assert sent.count(b"secret") == count
+
+
+def test_foreign_page_cannot_use_a_login_that_only_the_site_sees():
+    site = RemoteSite(forward_credentials=False)
+    headers = "Origin: http://evil\r\nCookie: session=1\r\n"
+    assert site.fetch(Port(), "GET", "/v2/keys", headers).status == 403
