@@ -8,7 +8,9 @@ from typing import NamedTuple
 import pytest
 
 from kvd.cli.kvctl import program
+from kvd.cli.kvctl.connection.transport import BlockingTransport, EndpointResponse
 from kvd.cli.kvctl.streams import Streams
+from kvd.testing import InMemoryMember
 
 
 class CommandResult(NamedTuple):
@@ -32,6 +34,29 @@ def run_kvctl(
 @pytest.fixture
 def kvctl():
     return run_kvctl
+
+
+@pytest.fixture
+def member(monkeypatch):
+    """A member in memory that receives all of kvctl's requests, except for streams."""
+
+    def send(_transport, endpoint, request, _deadline):
+        if request.streamed or "wait=true" in request.target:
+            raise KeyboardInterrupt
+        sent = served.http.request(
+            request.method,
+            served.url + request.target,
+            data=request.body,
+            headers={"Content-Type": request.content_type},
+        )
+        response = served.result_of(sent)
+        body = served.result_of(response.content())
+        return EndpointResponse(endpoint.url, response.code, {}, body)
+
+    served = InMemoryMember()
+    monkeypatch.setattr(BlockingTransport, "send", send)
+    yield served
+    served.close()
 
 
 def all_commands(api):

@@ -17,7 +17,7 @@ from kvd.cli.kvctl.apis.gateway import (
 )
 from kvd.cli.kvctl.apis.other_api import missing_key_hint
 from kvd.cli.kvctl.command import Context, value_argument
-from kvd.cli.kvctl.errors import V3_BAD_ARGUMENTS, CommandError
+from kvd.cli.kvctl.errors import CONFLICT, V3_BAD_ARGUMENTS, CommandError
 
 RANGE_PAUSE_SECONDS: Final = 2
 
@@ -26,14 +26,21 @@ def put(context: Context) -> None:
     """Write a key."""
     if context.int_flag("lease") and context.int_flag("ttl"):
         raise usage_error("--ttl creates a lease, so it cannot be used with --lease")
-    if revision := context.int_flag("from-revision"):
-        _put_from_revision(context, revision)
-        return
-    value = as_bytes(value_argument(context, V3_BAD_ARGUMENTS))
+    key, source = as_bytes(context.args[0]), context.int_flag("from-revision")
+    if source and len(context.args) > 1:
+        raise usage_error("give either a value or --from-revision")
+    value = b"" if source else as_bytes(value_argument(context, V3_BAD_ARGUMENTS))
     gateway = connect_gateway(context)
+    conditions = _conditions_of_if_revision(context, gateway, key)
+    if source:
+        value, newest = _read_past_value(gateway, key, source)
+        conditions.append(_compare_revision(key, "LESS", newest + 1))
     with _lease_for_put(context, gateway) as lease:
-        message = {"key": as_bytes(context.args[0]), "value": value, "lease": lease}
-        response = gateway.call("kv/put", message)
+        message = {"key": key, "value": value, "lease": lease}
+        if conditions:
+            response = _put_if(context, gateway, conditions, message)
+        else:
+            response = gateway.call("kv/put", message)
     print_response(context, response, ["OK"])
 
 
@@ -55,32 +62,72 @@ def _lease_for_put(context: Context, gateway: BlockingGatewayClient) -> Iterator
         raise
 
 
-def _put_from_revision(context: Context, revision: int) -> None:
+def _compare_revision(key: bytes, result: str, revision: int) -> Message:
+    """Compare the revision of a key's last write, which is 0 if it does not exist."""
+    return {"key": key, "target": "MOD", "result": result, "mod_revision": revision}
+
+
+def _conditions_of_if_revision(
+    context: Context, gateway: BlockingGatewayClient, key: bytes
+) -> list[Message]:
     """
-    Restore a key's value from an earlier revision, unless it is modified concurrently.
+    Return the comparisons for ``--if-revision``, or none without that flag.
+
+    :raises CommandError: for a future revision, which any write would satisfy.
     """
-    if len(context.args) > 1:
-        raise usage_error("give either a value or --from-revision")
-    key = {"key": as_bytes(context.args[0])}
-    gateway = connect_gateway(context)
-    old = gateway.call("kv/range", {**key, "revision": revision}, reads=True)
+    if not context.is_given("if-revision"):
+        return []
+    if not (revision := context.int_flag("if-revision")):
+        return [_compare_revision(key, "EQUAL", 0)]
+    found = gateway.call("kv/range", {"key": key, "count_only": True}, reads=True)
+    if revision > (newest := found["header"]["revision"]):
+        raise CommandError(
+            f"revision {revision} is in the future; the cluster is at {newest}",
+            hint="take the revision from kvctl get KEY -w json, in the same cluster",
+        )
+    return [
+        _compare_revision(key, "GREATER", 0),
+        _compare_revision(key, "LESS", revision + 1),
+    ]
+
+
+def _read_past_value(
+    gateway: BlockingGatewayClient, key: bytes, revision: int
+) -> tuple[bytes, int]:
+    """Return a key's value at a revision, and the cluster's current revision."""
+    old = gateway.call("kv/range", {"key": key, "revision": revision}, reads=True)
     if not old.get("kvs"):
         raise CommandError(f"the key did not exist at revision {revision}")
-    newest = old["header"]["revision"]
-    same = {**key, "target": "MOD", "result": "LESS", "mod_revision": newest + 1}
-    value = b64decode(old["kvs"][0].get("value", ""))
-    with _lease_for_put(context, gateway) as lease:
-        put = {"request_put": {**key, "value": value, "lease": lease}}
-        response = gateway.call("kv/txn", {"compare": [same], "success": [put]})
-        if not response.get("succeeded"):
-            raise CommandError(
-                "the key was modified concurrently, so it was not overwritten"
-            )
-    print_response(context, response, ["OK"])
+    return b64decode(old["kvs"][0].get("value", "")), old["header"]["revision"]
+
+
+def _put_if(
+    context: Context,
+    gateway: BlockingGatewayClient,
+    conditions: Sequence[Message],
+    message: Message,
+) -> Message:
+    request = {"compare": conditions, "success": [{"request_put": message}]}
+    response = gateway.call("kv/txn", request)
+    if response.get("succeeded"):
+        return response
+    if not context.is_given("if-revision"):
+        raise CommandError(
+            "the key was modified concurrently, so it was not overwritten"
+        )
+    revision = context.int_flag("if-revision")
+    problem = f"is missing, or was written after revision {revision}"
+    raise CommandError(
+        f"the key {problem if revision else 'already exists'}; nothing was changed",
+        CONFLICT,
+    )
 
 
 def get(context: Context) -> None:
     """Read a key, or a range of keys."""
+    if context.is_set("raw"):
+        _get_raw(context)
+        return
     message = {
         **key_range_fields(context),
         "limit": context.int_flag("limit"),
@@ -101,6 +148,23 @@ def get(context: Context) -> None:
         hint = missing_key_hint(context, gateway.cluster, context.args[0])
         if hint:
             context.warn(f"hint: {hint}")
+
+
+def _get_raw(context: Context) -> None:
+    """Write the exact bytes of one value, even to a terminal."""
+    fields = key_range_fields(context)
+    is_json = context.output == "json" and "output" not in context.variables
+    if fields["range_end"] or context.is_set("keys-only") or is_json:
+        raise usage_error(
+            "--raw prints one value, so it cannot be combined with a range, "
+            "--keys-only or -w json"
+        )
+    gateway = connect_gateway(context)
+    message = {**fields, "revision": context.int_flag("rev")}
+    if not (kvs := gateway.call("kv/range", message, reads=True).get("kvs")):
+        hint = missing_key_hint(context, gateway.cluster, context.args[0])
+        raise CommandError(f"the key {context.args[0]!r} does not exist", hint=hint)
+    context.streams.out.write(decode_base64_text(kvs[0].get("value", "")))
 
 
 def delete(context: Context, pause: Callable[[float], object] = time.sleep) -> None:
