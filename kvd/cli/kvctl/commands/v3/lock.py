@@ -26,13 +26,11 @@ from kvd.cli.kvctl.connection.library import (
     with_dial_timeout,
 )
 from kvd.cli.kvctl.connection.transport import error_text
-from kvd.cli.kvctl.errors import BAD_ARGUMENTS, CommandError
+from kvd.cli.kvctl.errors import BAD_ARGUMENTS, CONFLICT, CommandError
 from kvd.cli.kvctl.process_tree import STOP_SIGNALS, ProcessTree, start_process_tree
 from kvd.client import ClientError, Limits, LockLost
 from kvd.client.sync import Client, Held
 
-NOT_ACQUIRED: Final = 75
-"""The exit status if ``--wait`` expires: ``EX_TEMPFAIL`` in ``sysexits.h``."""
 LOST: Final = 76
 # The statuses of a POSIX shell.
 _NOT_EXECUTABLE: Final = 126
@@ -106,7 +104,7 @@ def _acquire(context: Context, name: str, ttl: int) -> Held:
         )
     except TimeoutError:
         problem = f"another client holds the lock {name}"
-        raise CommandError(problem, NOT_ACQUIRED) from None
+        raise CommandError(problem, CONFLICT) from None
     except ClientError as error:
         raise library_error(error, BAD_ARGUMENTS) from None
     except ValueError as error:
