@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 CommandHandler = Callable[["Context"], int | None]
 """The function that implements a command. It returns the exit status, or None for 0."""
 T = TypeVar("T")
+TEXT_ONLY: Final = ("simple",)
+WITH_JSON: Final = (*TEXT_ONLY, "json")
 VALUE_BYTES_MAX: Final = 60 << 20
 """The most that a member can be configured to accept in one write."""
 
@@ -89,6 +91,7 @@ class _BaseCommand(click.Command):
     handler: CommandHandler | str = ""
     module = ""  # of a handler that is given by its name alone
     has_trailing = False
+    formats: Sequence[str] = TEXT_ONLY
 
     def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
         pieces = super().collect_usage_pieces(ctx)
@@ -175,6 +178,7 @@ class CliCommand(_BaseCommand):
         needed. The module is relative to ``kvd.cli.kvctl``.
     :param epilog: further text for the command's own help.
     :param has_trailing: True if ``-- COMMAND...`` may follow the arguments.
+    :param formats: the values of ``--output`` that the handler implements.
     """
 
     def __init__(
@@ -186,10 +190,11 @@ class CliCommand(_BaseCommand):
         epilog: str = "",
         hidden: bool = False,
         has_trailing: bool = False,
+        formats: Sequence[str] = TEXT_ONLY,
     ) -> None:
         super().__init__(name, callback=self._collect, params=[*params], help=help)
         self.handler, self.epilog, self.hidden = handler, epilog, hidden
-        self.has_trailing = has_trailing
+        self.has_trailing, self.formats = has_trailing, formats
         self.short_help = help  # By default, click truncates it in the command list.
 
 
