@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
-_UNITS: Final = ("bytes", "kB", "MB", "GB", "TB")
+from rich.filesize import decimal
 
 
 def pluralize(value: int, noun: str) -> str:
@@ -23,15 +22,8 @@ def join_names(names: Sequence[str]) -> str:
 
 
 def format_size(value: float) -> str:
-    """
-    Format a byte count in decimal units with three significant digits, as the web UI's
-    JavaScript does.
-    """
-    for unit in _UNITS:
-        if value < 999.5 or unit == _UNITS[-1]:
-            break
-        value /= 1000
-    return f"{value:.3g} {unit}" if value < 999.5 else f"{value:.0f} {unit}"
+    """Format a byte count in decimal units, such as ``1.5 kB`` or ``64 MB``."""
+    return decimal(round(value)).replace(".0 ", " ")
 
 
 def format_seconds(value: float) -> str:

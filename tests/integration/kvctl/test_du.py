@@ -8,6 +8,7 @@ import pytest
 
 from kvd.cli.kvctl.commands.du.scans import PAGE_BYTES_MAX
 from kvd.cli.kvctl.commands.move import export_command
+from kvd.health.formatting import format_size
 from tests.integration.conftest import require
 from tests.support.polling import until
 from tests.support.servers import (
@@ -69,7 +70,7 @@ def test_full_store_leads_to_its_keys_and_their_writer(start):
     assert rows["/reports/"]["keys"] == number
     assert rows[""]["size_bytes"] == pytest.approx(store["v3_live_bytes"], rel=0.01)
     top = kvctl(member, "top", "--once", "--interval=100ms", "--sort=written").out
-    assert f" {number * 100_256 / MIB:.1f} MiB " in top.partition("WRITTEN")[2]
+    assert f" {format_size(number * 100_256)} " in top.partition("WRITTEN")[2]
 
 
 def test_history_is_told_from_live_data(start):

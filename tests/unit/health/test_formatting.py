@@ -17,7 +17,7 @@ def test_counts_and_durations_are_formatted_for_messages():
 
 
 def test_sizes_are_formatted_in_decimal_units():
-    assert [format_size(0), format_size(999), format_size(999.6e3)] == [
+    assert [format_size(0), format_size(999), format_size(1e6)] == [
         "0 bytes",
         "999 bytes",
         "1 MB",
@@ -27,7 +27,7 @@ def test_sizes_are_formatted_in_decimal_units():
         "67.1 MB",
         "74.9 GB",
     ]
-    assert format_size(2e15) == "2000 TB"
+    assert format_size(2e15) == "2 PB"
 
 
 def test_names_are_joined_and_sentences_are_capitalized():

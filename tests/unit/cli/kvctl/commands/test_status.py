@@ -26,7 +26,7 @@ def status(third, line="status"):
 def test_status_of_a_healthy_cluster_lists_the_members_by_name():
     result = status(healthy_observation("m3"))
     _, first, _, _, summary = result.out.splitlines()
-    assert " ".join(first.split()) == "m1 am1 leader yes 7 2.0 KiB 3.4.23 http://m1"
+    assert " ".join(first.split()) == "m1 am1 leader yes 7 2 kB 3.4.23 http://m1"
     assert summary.startswith("ok: 3 of 3 voting members are healthy")
     assert result.status == 0
 

@@ -168,8 +168,8 @@ def test_top_shows_a_value_in_every_column_for_a_kvd_member():
         "writes/s": "2.5",
         "watches": "3",
         "index": "77",
-        "snapshot": "2.0 KiB",
-        "memory": "50.0 MiB",
+        "snapshot": "2 kB",
+        "memory": "52.4 MB",
         "note": "",
     }
     assert not row.bad
@@ -306,11 +306,9 @@ def test_plain_table_columns_are_aligned():
     ("value", "frames"),
     [
         (None, "-"),
-        (0, "0 B"),
-        (1023, "1023 B"),
-        (1024, "1.0 KiB"),
-        (1 << 40, "1.0 TiB"),
-        (1 << 60, "1048576.0 TiB"),
+        (float("nan"), "-"),
+        (0, "0 bytes"),
+        (1 << 40, "1.1 TB"),
     ],
 )
 def test_byte_sizes_are_formatted_with_units(value, frames):

@@ -49,7 +49,7 @@ def test_top_formats_a_client_and_escapes_its_name():
     client = {**IDLE, "name": "\x1b[2J", "cpu": 0.5, "memory_bytes": 2048, "shed": 3}
     (_, line), _ = survey({"m1": (200, [client])})
     assert "\x1b" not in line
-    assert " ".join(line.split()[1:]) == "m1 50.0% 2.0 KiB 0.0 0 0 B 0 0 3"
+    assert " ".join(line.split()[1:]) == "m1 50.0% 2 kB 0.0 0 0 bytes 0 0 3"
 
 
 def test_top_omits_the_client_table_for_etcd_and_reports_malformed_client_data():
