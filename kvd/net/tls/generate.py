@@ -51,6 +51,7 @@ T = TypeVar("T")
 
 _HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 _AUTHORITY_DAYS: Final = 3650.0
+_COMMON_NAME_BYTES_MAX: Final = 64  # RFC 5280 A.1
 _CRL: Final = "crl.pem"
 _ISSUED: Final = "issued.crt"
 _REVOKED: Final = "revoked.crt"
@@ -139,6 +140,12 @@ def _check_arguments(hosts: Sequence[str], clients: Sequence[str], days: float) 
         raise ValueError(
             'a client named "kvd peer" would pass for a member; choose another name'
         )
+    for client in clients:
+        if "/" in client or not 0 < len(client.encode()) <= _COMMON_NAME_BYTES_MAX:
+            raise ValueError(
+                f"{client!r} cannot name a client's certificate and files; use 1 to "
+                f"{_COMMON_NAME_BYTES_MAX} bytes without a slash, such as team-app"
+            )
     for host in hosts:
         try:
             if not _HOST_NAME.fullmatch(host):

@@ -250,3 +250,10 @@ def test_renewal_of_a_misspelled_client_causes_a_warning(tmp_path):
 
 def test_empty_host_is_ignored(tmp_path):
     assert run_kvctl("certificates", str(tmp_path), "--host", "").status == 0
+
+
+@pytest.mark.parametrize("client", ["team/app", "../app", "", "a" * 65])
+def test_unusable_client_name_is_rejected_before_anything_is_written(tmp_path, client):
+    with pytest.raises(ValueError, match="1 to 64 bytes without a slash"):
+        generate(str(tmp_path / "new"), clients=["anna", client], now=NOW)
+    assert not (tmp_path / "new").exists()
