@@ -133,6 +133,13 @@ def run(context: Context) -> None:
             "add the member's usual options, since others can join only if it has a "
             "peer URL"
         )
+    accounts = backup.state.v3.accounts
+    if accounts.enabled and not all(u.password_hash for u in accounts.users.values()):
+        context.print_lines(
+            "some users have only certificates, so give the member an https client "
+            "URL, --client-cert-auth, --trusted-ca-file, and either --auto-tls or its "
+            "own certificate"
+        )
 
 
 def _bump_revision(context: Context) -> int | None:
