@@ -25,11 +25,14 @@ class FileExpiry(NamedTuple):
     :ivar option: the name of the file's option.
     :ivar days_left: the days until the first one expires, negative if it has.
     :ivar is_due: whether any of them is due for renewal.
+    :ivar is_port_stale: whether its port uses an earlier version of any TLS file,
+        because the current one is invalid.
     """
 
     option: str
     days_left: float
     is_due: bool
+    is_port_stale: bool = False
 
 
 def valid_from(certificate: x509.Certificate) -> datetime:

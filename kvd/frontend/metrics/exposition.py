@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -108,8 +108,10 @@ def resource_limit_samples(limits: Mapping[str, tuple[int, int]]) -> Iterator[Sa
         yield Sample("kvd_limit", limit, (option,))
 
 
-def certificate_samples(files: Iterable[FileExpiry]) -> Iterator[Sample]:
-    """Yield the days left of each TLS file, and whether it is due for renewal."""
+def certificate_samples(files: Sequence[FileExpiry]) -> Iterator[Sample]:
+    """Yield when each TLS file expires, and whether all of them could be reloaded."""
+    if files:
+        yield Sample("kvd_tls_reload_failing", any(it.is_port_stale for it in files))
     for file in files:
         yield Sample("kvd_certificate_days_left", file.days_left, (file.option,))
         yield Sample("kvd_certificate_renewal_due", file.is_due, (file.option,))

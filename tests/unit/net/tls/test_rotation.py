@@ -9,6 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
+from kvd.frontend.metrics.exposition import Sample, certificate_samples
 from kvd.net.tls import rotation
 from kvd.net.tls.certificate_names import display_name
 from kvd.net.tls.certificates import revoke
@@ -122,6 +123,20 @@ def test_invalid_files_are_logged_once_and_not_used(harness):
     assert sum(line.startswith("error") for line in harness.lines) == 2
 
 
+def test_invalid_file_is_reported_until_it_is_fixed(harness):
+    def is_failing():
+        harness.rotation.reload()
+        samples = certificate_samples(harness.rotation.days_left())
+        return Sample("kvd_tls_reload_failing", 1) in samples
+
+    assert not is_failing()
+    harness.certificates.put("ca.pem", b"rubbish")
+    assert is_failing()
+    assert is_failing()
+    harness.certificates.put("ca.pem", harness.certificates.ca.certificate_pem)
+    assert not is_failing()
+
+
 def test_expiry_within_30_days_is_warned_about_daily(harness):
     harness.certificates.put("ca.pem", harness.certificates.ca.certificate_pem)
     harness.renew("renewed", days=30.9, not_before=NOW - timedelta(days=300))
@@ -169,7 +184,7 @@ def test_expiring_crl_is_logged(harness):
 
 
 def test_days_until_expiry_uses_the_earliest_expiry_date_in_each_file(harness):
-    (own, days, _), (trusted, more, _) = harness.rotation.days_left()
+    (own, days, *_), (trusted, more, *_) = harness.rotation.days_left()
     assert (own, trusted) == ("cert-file", "trusted-ca-file")
     assert 4.9 < days < 5.1
     assert 9.9 < more < 10.1
@@ -179,7 +194,7 @@ def test_expiring_client_is_in_the_gauge_until_it_renews(harness):
     harness.connect("billing", days=10)
     harness.connect("stranger", days=1, authority=harness.certificates.other_ca)
     assert harness.rotation.days_left()[2:] == (
-        ("client-certificate", pytest.approx(10, abs=0.1), True),
+        ("client-certificate", pytest.approx(10, abs=0.1), True, False),
     )
     harness.connect("billing", days=364)
     assert harness.rotation.days_left()[2:] == ()
