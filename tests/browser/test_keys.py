@@ -536,6 +536,7 @@ def guarded(make_members):
             '{"role":"web","permissions":{"kv":{"read":["/web/*"],"write":[]}}}',
         ),
         ("users/anna", '{"user":"anna","grant":["web"]}'),
+        ("roles/guest", '{"role":"guest","permissions":{"kv":{"read":["/*"]}}}'),
         ("enable", ""),
     ):
         write(guarded, "PUT", f"/v2/auth/{path}", body)

@@ -78,6 +78,8 @@ def populate(member):
     put(member, "/a", "private")
     put_v3(member, {"anna/a": "private"})
     enable_auth(member)
+    with Client([member.url], auth=("root", "secret")) as root:
+        root.call("auth/role/grant", {"name": "anna", "perm": {"key": b"/a"}})
     return member
 
 

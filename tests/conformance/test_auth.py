@@ -48,6 +48,9 @@ def as_root(step: str) -> str:
 
 
 PASSWORD = '"pw"'
+# etcd creates this role by itself, whereas the guest of kvd starts empty.
+FULL_GUEST = role("guest", permissions=kv('["/*"]', '["/*"]'))
+NO_VALUES = "noValueOnSuccess=true"
 
 OFF = [
     # This row must run first, before anything has been written.
@@ -284,6 +287,7 @@ OFF = [
     row(
         "auth is enabled and disabled",
         user("root", password=PASSWORD),
+        FULL_GUEST,
         f"PUT {SWITCH}",
         f"GET {SWITCH}",
         f"GET {ROLES}/guest",
@@ -301,6 +305,11 @@ OFF = [
         f"PUT {SWITCH}",
         f"as root:pw DELETE {SWITCH}",
         "PUT $/x value=1",
+    ),
+    row(
+        "the guest role that enabling has created is empty",
+        f"GET {ROLES}/guest",
+        deviation="etcd gives the guest every key",
     ),
 ]
 
@@ -426,7 +435,7 @@ OPEN = [
         ),
     )
 ]
-# Paths to test with a role that can read /p/a, /p/b/* and /p/c*, and write /p/a/ and
+# Paths to test with a role that can read /p/a, /p/b/* and /p/c*, and write /p/a and
 # /p/w*.
 PATHS = ("/a", "/a/", "/b", "/b/", "/b/k", "/c", "/cd/e", "/w", "/z")
 MAY = [
@@ -446,13 +455,18 @@ MAY = [
         *(f"as ann:pw PUT /v2/keys/p{path} value=1" for path in ("/a", "/a/", "/b/k")),
         "as ann:pw PUT /v2/keys/p/w/k value=1",
         "as ann:pw POST /v2/keys/p/w/q value=1",
-        "as ann:pw PUT /v2/keys/p/w/k?prevExist=true value=2",
+        f"as ann:pw PUT /v2/keys/p/w/k?prevExist=true&{NO_VALUES} value=2",
         "as ann:pw PUT /v2/keys/p/z?prevValue=1 value=2",
-        "as ann:pw PUT /v2/keys/p/w/k?recursive=true value=3",
-        "as ann:pw DELETE /v2/keys/p/a/?recursive=true",
-        "as ann:pw DELETE /v2/keys/p/a/",
+        f"as ann:pw PUT /v2/keys/p/w/k?recursive=true&{NO_VALUES} value=3",
+        "as ann:pw DELETE /v2/keys/p/a?recursive=true",
+        "as ann:pw DELETE /v2/keys/p/a",
         "as ann:pw DELETE /v2/keys/p/w?recursive=true",
         "as ann:pw GET /v2/keys/p/w",
+    ),
+    row(
+        "a user who may only write does not see the previous value",
+        *["as ann:pw PUT /v2/keys/p/w value=1"] * 2,
+        deviation="etcd returns it in prevNode",
     ),
     row(
         "a change of role, password or user takes effect immediately",
@@ -482,7 +496,7 @@ MAY = [
         "GET /v2/keys/",
         as_root(f"DELETE {ROLES}/guest"),
         "GET /v2/keys/p/g",
-        as_root(role("guest", permissions=kv('["/*"]', '["/*"]'))),
+        as_root(FULL_GUEST),
         "GET /v2/keys/p/g",
     ),
     row(
@@ -506,13 +520,15 @@ def auth_pair(lone_servers):
 @pytest.fixture(scope="module")
 def guarded_pair(auth_pair):
     """That server pair with auth enabled, and a user "ann" with few permissions."""
-    read, write = '["/p/a", "/p/b/*", "/p/c*"]', '["/p/a/", "/p/w*"]'
+    read, write = '["/p/a", "/p/b/*", "/p/c*"]', '["/p/a", "/p/w*"]'
     for side in auth_pair.sides:
         for step in (
             role("reader", permissions=kv(read, write)),
             user("ann", password=PASSWORD, roles='["missing", "reader"]'),
             user("ops", password=PASSWORD, roles='["root"]'),
             user("root", password=PASSWORD),
+            f"DELETE {ROLES}/guest",
+            FULL_GUEST,
             f"PUT {SWITCH}",
         ):
             side.fetch(*step.split(maxsplit=2))
@@ -524,7 +540,8 @@ def fresh_pair(lone_servers):
     """Another server pair, with a root user, for the random sequences."""
     pair = ServerPair(*(ComparedServer(server.port) for server in lone_servers()))
     for side in pair.sides:
-        side.fetch(*user("root", password=PASSWORD).split(maxsplit=2))
+        for step in (user("root", password=PASSWORD), FULL_GUEST):
+            side.fetch(*step.split(maxsplit=2))
     yield pair
     pair.close()
 
@@ -586,9 +603,9 @@ NAMES = st.sampled_from(["ann", "bob"])
 CREDENTIALS = st.sampled_from(
     ["", "as ann:pw ", "as bob:pw ", "as ann:no ", "as root:pw "]
 )
-PATTERNS = st.lists(
-    st.sampled_from(["/p/a", "/p/a*", "/p/*", "/p/b/"]), max_size=2
-).map(json.dumps)
+PATTERNS = st.lists(st.sampled_from(["/p/a", "/p/a*", "/p/*", "/p/b"]), max_size=2).map(
+    json.dumps
+)
 KEYS = st.sampled_from(["/p/a", "/p/a/", "/p/ab", "/p/b/", "/p/b"])
 AS_ROOT = st.sampled_from(["", "as root:pw "])
 USER_FIELDS = st.fixed_dictionaries(
@@ -623,7 +640,9 @@ STEPS = st.lists(
             NAMES,
         ),
         st.builds("{}GET {}".format, AS_ROOT, st.sampled_from([USERS, ROLES])),
-        st.builds("{}PUT /v2/keys{} value=1".format, CREDENTIALS, KEYS),
+        st.builds(
+            "{}PUT /v2/keys{}?{} value=1".format, CREDENTIALS, KEYS, st.just(NO_VALUES)
+        ),
         st.builds(
             "{}GET /v2/keys{}{}".format,
             CREDENTIALS,

@@ -132,6 +132,8 @@ COMMANDS = [
     ("user revoke ann --roles never", 1),
     ("user get ann", 0),
     ("set /a one", 0),
+    ("role add guest", 0),  # Only etcd would create it with permissions.
+    ("role grant guest --path /* --readwrite", 0),
     ("auth enable", 0),
     ("auth enable", 1),
     (f"{ROOT} auth enable", 1),

@@ -132,9 +132,7 @@ def test_leader_moves_with_authentication_of_v2_or_of_both_apis(tmp_path):
             assert kvctl(other.url, "--api", "2", *line.split()).status == 0
         expect_move(members, url, target, *tls("bert"), *root)
         enable_v3_auth(other.url, *root)
-        denied = kvctl(url, *tls("bert"), *root, "move-leader", name_of(former))
-        assert "a root user in each" in denied.err
-        expect_move(members, url, former, *tls("root"))
+        expect_move(members, url, former, *tls("bert"), *root)
     finally:
         kill_all(members)
 

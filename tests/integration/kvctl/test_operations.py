@@ -115,8 +115,8 @@ def test_kvctl_operates_a_cluster_with_v2_users(start):
     check_operations(run, "--user root:two")
     check_operations(run, certificate="root")
 
-    # If both APIs have users, the v2 root user remains in charge of the membership.
+    # If both APIs have users, the root users of either change the membership.
     enable_v3_auth(run, "--user root:two")
-    check_denied(run, "v2", "--user root:secret")
+    check_operations(run, "--user root:secret")
     check_operations(run, "--user root:two")
     check_operations(run, certificate="root")

@@ -140,7 +140,7 @@ def test_password_prompts_do_not_echo_input(server, program):
     output = "Password: \r\nInsufficient credentials\r\n"
     if program is KVCTL:
         output = output.replace("Insufficient", "Error: Insufficient")
-        output += "hint: pass --user with a v2 user whose roles permit this\r\n"
+        output += "hint: pass --user with a user whose roles permit this\r\n"
     assert shown == (output, 1)
     assert run_with_prompts(server, program, "-u root auth disable", own)[1] == 0
     for name in ("ann", "root"):

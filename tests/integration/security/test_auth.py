@@ -83,16 +83,14 @@ def test_revoked_role_and_old_password_are_rejected_by_every_member(members):
             assert send_request(other, "GET", quorum, user=f"ann:{password}")[0] == 200
         again = {"user": "ann", "password": "pw"}
         assert put(server, "users", again) == 200
-    value = json.loads(send_request(members[0], "GET", "/v2/keys/mine/k")[1])["node"][
-        "value"
-    ]
-    assert value == "1"
+    _, body = send_request(members[0], "GET", "/v2/keys/mine/k", user="root:pw")
+    assert json.loads(body)["node"]["value"] == "1"
 
 
 def test_users_and_auth_setting_survive_restarts_and_snapshots(make_cluster):
     (server,) = make_cluster(1, **{"bcrypt-cost": 4, "snapshot-count": 20})
     enable_auth(server)
-    guest = {"role": "guest", "revoke": {"kv": {"write": ["/*"]}}}
+    guest = {"role": "guest", "grant": {"kv": {"read": ["/*"]}}}
     assert put(server, "roles", guest) == 200
     for number in range(60):
         status, _ = send_request(

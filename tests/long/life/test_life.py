@@ -252,9 +252,7 @@ def replace_ca(site, create, switch_clients, check):
 
 
 def turn_off_v2(site, options, check):
-    v2_root = f"{certificate(WEB)} -u root:secret"
-    for path in ("/v2/keys/", "/backup/snapshot", "/debug/clients", "/ui/api/clients"):
-        site.expect_withdrawal(f"{v2_root} https://HOST:2379{path}")
+    site.expect_withdrawal(f"{certificate(WEB)} https://HOST:2379/v2/members")
     site.configure(options)
     site.restart()
     site.workstation.do(check)

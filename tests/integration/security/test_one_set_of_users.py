@@ -1,0 +1,60 @@
+"""The manual's setup of three services with certificates, on a real member."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+
+from tests.conformance.programs import LONG_TIMEOUTS
+from tests.support.servers import kill_all, start_all
+from tests.support.tls_members import CertificateDirectory, Client, tls_cluster
+from tests.unit.cli.kvctl.conftest import run_kvctl
+
+PAGE = Path(__file__).parents[3] / "docs/operations/access-control.rst"
+SERVICES = ("web", "billing", "mail")
+
+
+def commands_of_the_manual() -> list[list[str]]:
+    """Return kvctl's arguments in the example with certificates, unrolling its loop."""
+    text = PAGE.read_text(encoding="utf-8")
+    block = re.search(r"(?s)kvctl certificates --host.*?\n\n", text)[0]
+    assert f"for service in {' '.join(SERVICES)}; do" in block
+    return [
+        shlex.split(line.replace("$service", service))
+        for line in re.findall(r"kvctl (.*)", block)
+        for service in (SERVICES if "$service" in line else [""])
+    ]
+
+
+def test_sixteen_commands_confine_three_services_in_both_apis(tmp_path):
+    certificates, *accounts = commands_of_the_manual()
+    assert 1 + len(accounts) <= 16
+    files = CertificateDirectory(tmp_path / "certificates")
+    files.make(*(f"--client={name}" for name in SERVICES if name in certificates))
+    (member,) = tls_cluster(tmp_path, files, 1)
+
+    def kvctl(user, *words):
+        stem = files.file(f"client-{user}")
+        return run_kvctl(
+            *LONG_TIMEOUTS,
+            *("--endpoints", member.options["advertise-client-urls"]),
+            *("--cacert", files.file("ca.pem")),
+            *("--cert", f"{stem}.pem", "--key", f"{stem}.key"),
+            *words,
+        )
+
+    try:
+        start_all([member])
+        for words in accounts:
+            assert kvctl("root", *words).status == 0, words
+        for user in SERVICES:
+            in_v2 = Client(member, files.context(user), keep=False)
+            for owner in SERVICES:
+                status, _ = in_v2.fetch(f"/v2/keys/{owner}/{user}", "PUT", "value=1")
+                assert status == (201 if user == owner else 401)
+                in_v3 = kvctl(user, "put", f"/{owner}/{user}", "1")
+                assert (in_v3.status == 0) == (user == owner)
+        assert member.fetch("/v2/keys/web/web")[0] == 401
+    finally:
+        kill_all([member])
