@@ -11,12 +11,14 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from itertools import islice
 from pathlib import Path
 
 import attrs
 
+_LOCAL_READ = "/v2/keys/?quorum=false"
 START_SECONDS = 120.0
 STOP_SECONDS = 120.0
 RESPONSE_SECONDS = 30.0
@@ -146,17 +148,21 @@ class Server:
         Wait until the server is healthy.
 
         :param index: if the v2 API is enabled, also wait until the etcd index is at
-            least this.
+            least this. A server that denies anonymous clients does not reveal it.
         """
         has_v2 = self.options.get("enable-v2", True)
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
             if self._process is None or self._process.poll() is not None:
                 break
-            if self.healthy() and (not has_v2 or self.etcd_index() >= index):
+            if self.healthy() and (not has_v2 or self._has_reached(index)):
                 return
             time.sleep(0.02)
         raise ServerFailed(f"the server did not start:\n{self.log_tail()}")
+
+    def _has_reached(self, index: int) -> bool:
+        is_denied = self.fetch(_LOCAL_READ)[0] == HTTPStatus.UNAUTHORIZED
+        return is_denied or self.etcd_index() >= index
 
     def log_tail(self) -> str:
         """Return the last 4,000 bytes of the server log."""
@@ -190,7 +196,7 @@ class Server:
 
     def etcd_index(self) -> int:
         """Return the v2 store's index, or -1 if the server does not respond."""
-        _, headers, _ = self.fetch("/v2/keys/?quorum=false")
+        _, headers, _ = self.fetch(_LOCAL_READ)
         return int(headers.get("X-Etcd-Index", -1))
 
     def stop(self) -> int:

@@ -422,6 +422,7 @@ GUIDE = [
     CommandCase("user get myusername"),
     CommandCase("user passwd myusername", stdin=b"secret\n"),
     CommandCase("user add root", stdin=b"rootpw\n"),
+    CommandCase("role add guest"),  # etcd would create it with every key.
     CommandCase("auth enable"),
     CommandCase("-u root:rootpw role get guest"),
     CommandCase("-u myusername:secret get foo/new_bar"),

@@ -195,11 +195,11 @@ def test_authentication_guide_works_with_etcdctl_instead_of_kvctl(reader):
     needs_clients()
     replaced = 0
     for step in steps("docs/operations/access-control.rst"):
-        if step.chapter == "Using both APIs":  # etcdctl has no "check" for v2
-            break
         if isinstance(step, Commands):
             flag = "--timeout" if "v2" in step.chapter else "--command-timeout"
             with_timeout = f"etcdctl {flag} 60s"  # the defaults are 1 and 5 s
+            if step.chapter == "Enabling authentication":
+                with_timeout += " 2>/dev/null"  # It logs that it adds the root role.
             replaced += sum(each.command.startswith("kvctl ") for each in step.lines)
             lines = (
                 attrs.evolve(

@@ -105,12 +105,6 @@ def _send_to_leader(
 
 
 def _raise_unless_from_follower(error: ErrorResponse) -> None:
-    if ErrorKind.V2_AUTH_ENABLED in error.causes:
-        raise CommandError(
-            f"{error}\npass --user with a v2 root user; if both APIs have "
-            "authentication, pass a client certificate whose common name is a root "
-            "user in each instead (--cert, --key)"
-        ) from None
     if ErrorKind.NOT_LEADER not in error.causes:
         raise error
 

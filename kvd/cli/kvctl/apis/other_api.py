@@ -11,6 +11,7 @@ import shlex
 from kvd.cli.kvctl.apis.gateway import BlockingGatewayClient, as_bytes, prefix_range_end
 from kvd.cli.kvctl.apis.v2_keys import key_request_path, parse_response, walk
 from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.connection.documents import parse_object
 from kvd.cli.kvctl.connection.failover import Cluster
 from kvd.cli.kvctl.connection.transport import ClientRequest
 from kvd.cli.kvctl.errors import ClusterError, CommandError, KeysApiError
@@ -20,12 +21,14 @@ def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
     """
     Say how to read a missing key or directory if the other API has it, or return "".
 
-    This costs a request. Scripts therefore get the hint only if they rely on the
+    This costs two requests. Scripts therefore get the hint only if they rely on the
     default API version, which was v2 in kvctl 1.0, and send no password.
     """
     may_be_outdated = context.uses_default_api and not cluster.transport.auth
     is_wanted = may_be_outdated or context.streams.err.isatty()
-    if not is_wanted or not _count_keys(context, cluster, key):
+    if not (is_wanted and _shares_permissions(cluster, key)):
+        return ""
+    if not _count_keys(context, cluster, key):
         return ""
     api = _other_api_version(context)
     arguments = ["--", key] if key.startswith("-") else [key]
@@ -41,6 +44,21 @@ def warn_about_unexported_keys(context: Context, cluster: Cluster, prefix: str) 
             f"kvctl: {count} keys of the v{api} API were not exported; use kvctl "
             f"--api {api} export for those"
         )
+
+
+def _shares_permissions(cluster: Cluster, key: str) -> bool:
+    """
+    Return whether a user who may read a key in one API may read it in the other.
+
+    A denied request would appear in the server log, like an attempted intrusion.
+    """
+    if cluster.transport.auth and not key.startswith("/"):
+        return False  # The path of a v2 key has a leading slash.
+    try:
+        response = cluster.send(ClientRequest("GET", "/v2/auth/enable", anonymous=True))
+        return parse_object(response.body).get("enabled") is False
+    except ClusterError:
+        return False
 
 
 def _other_api_version(context: Context) -> str:

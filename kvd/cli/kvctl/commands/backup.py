@@ -70,8 +70,7 @@ def _send(context: Context, request: ClientRequest) -> EndpointResponse:
     response = context.connect(sync=False).send(request)
     if response.status != 200:
         advice = {
-            401: "; pass --user, with a v2 user if v2 authentication is enabled, "
-            "unless the member has enable-v2: false and v3 authentication",
+            401: "; pass --user",
             404: "; this needs kvd 2.0 or later. For etcd, use etcdctl snapshot save",
         }
         reason = response.body.decode(errors="replace").strip()
