@@ -57,7 +57,7 @@ ROWS = (
         "a file that is something else",
         "--config-file {dir}/binary",
         "{dir}/binary:1:7:",
-        "expected UTF-8, found byte 0xff",
+        "found byte 0xff; save the file as UTF-8",
     ),
     StartupMistake(
         "an option of the file is wrong",
