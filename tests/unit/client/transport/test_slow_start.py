@@ -70,7 +70,11 @@ class Network:
 
 @pytest.fixture(autouse=True)
 def _without_encryption(monkeypatch):
-    monkeypatch.setattr(connections, "wrapClientTLS", lambda _, inner, clock: inner)
+    monkeypatch.setattr(
+        connections,
+        "connect_with_tls",
+        lambda endpoint, _creator, factory, _clock: endpoint.connect(factory),
+    )
 
 
 @pytest.fixture
