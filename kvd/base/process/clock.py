@@ -14,21 +14,26 @@ from kvd.base.reactor import Reactor
 _CLOCK: int | None = getattr(
     time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None)
 )
-_SINCE_BOOT: Callable[[], float] = (
+seconds_since_boot: Callable[[], float] = (
     time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
 )
 _MARKER: Final = "kvd_has_monotonic_clock"
 
 
+def has_monotonic_clock(reactor: Reactor) -> bool:
+    """Return whether :func:`use_monotonic_clock` was called for a reactor."""
+    return hasattr(reactor, _MARKER)
+
+
 def use_monotonic_clock(
-    reactor: Reactor, monotonic: Callable[[], float] = _SINCE_BOOT
+    reactor: Reactor, monotonic: Callable[[], float] = seconds_since_boot
 ) -> None:
     """
     Make a reactor schedule its timers by a monotonic clock.
 
     By default, Twisted uses the wall clock (Twisted issue 2424). If that clock is set
-    back by two minutes, no timer fires for two minutes, which stops heartbeats,
-    elections and lock renewals. The monotonic clock never goes backward, and keeps
+    back by two minutes, no timer fires for two minutes, which stops a member's
+    heartbeats and elections. The monotonic clock never goes backward, and keeps
     counting while the machine is suspended.
 
     ``reactor.seconds()`` continues from the current date, so dates and existing timers
@@ -38,7 +43,7 @@ def use_monotonic_clock(
     :param reactor: one of Twisted's own reactors.
     :param monotonic: returns the seconds since an arbitrary fixed point.
     """
-    if hasattr(reactor, _MARKER):
+    if has_monotonic_clock(reactor):
         return
     setattr(reactor, _MARKER, True)
     offset = float(reactor.seconds() - monotonic())

@@ -79,9 +79,10 @@ class SilenceTimer:
         """Record that data has arrived, and return a time before it was sent."""
         before, now = self._received_seconds, self._clock.seconds()
         # If the timer is overdue, this process was paused and the data may be old.
-        if self._timer is not None and now < self._timer.getTime():
+        seconds = _silence_seconds_max(self._limits)
+        if self._timer is not None and now < before + seconds:
             self._received_seconds = now
-            self._timer.reset(_silence_seconds_max(self._limits))
+            self._timer.reset(seconds)
         return before
 
     def _expire(self) -> None:
