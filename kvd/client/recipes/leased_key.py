@@ -12,6 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.client import v3
 from kvd.client.core.local_queue import LocalQueue, Waiter
+from kvd.client.core.ownership import UNFENCED
 from kvd.client.core.renewal import KeyRenewal, TtlSettings
 from kvd.client.deferreds import run_shielded
 from kvd.client.errors import ClientError, NoResponse, RequestRejected, Unacknowledged
@@ -74,8 +75,8 @@ class LeasedKey(KeyRenewal):
         was_recyclable, self._is_recyclable = self._is_recyclable, False
         client = self._client.for_renewal(self._ttl, queue="lease")
         try:
-            done = await client.txn(
-                when=txn.when, then=txn.then, otherwise=txn.otherwise
+            done = await client.txn_under(
+                UNFENCED, when=txn.when, then=txn.then, otherwise=txn.otherwise
             )
         except v3.LeaseNotFound:
             self.lease_id = 0
@@ -148,12 +149,15 @@ class LeasedKey(KeyRenewal):
             if (undo := self.undo) is not None:
                 with suppress(RequestRejected):
                     when = [self.is_unchanged, *undo.when]
-                    await client.txn(when=when, then=undo.then, idempotent=True)
+                    await client.txn_under(
+                        UNFENCED, when=when, then=undo.then, idempotent=True
+                    )
                 self.undo = None
             with suppress(RequestRejected):
                 # The condition keeps a delayed request from deleting a later key that
                 # has the same lease, and therefore the same name.
-                if await client.txn(
+                if await client.txn_under(
+                    UNFENCED,
                     when=[self.is_unchanged],
                     then=[v3.Delete(self.key)],
                     idempotent=True,
