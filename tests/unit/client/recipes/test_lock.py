@@ -47,7 +47,7 @@ def rival(other):
     ],
 )
 def test_every_recipe_rejects_a_v2_client(member, recipe, arguments):
-    with pytest.raises(TypeError, match=r"v2 API; pass a kvd\.client\.v3\.Client"):
+    with pytest.raises(TypeError, match=r"must be a kvd\.client\.v3\.Client"):
         recipe(member.client(), "/path", *arguments)
 
 
