@@ -21,6 +21,7 @@ from kvd.client.v2.parsers import (
 )
 from kvd.client.v2.values import Role, User
 from kvd.client.validation import checked
+from kvd.net.client_core import ErrorKind
 
 _AUTH_ENABLE_PATH = "/v2/auth/enable"
 
@@ -178,7 +179,7 @@ async def _user_exists(lookup: Deferred[User]) -> bool:
     except RequestRejected as error:
         if error.status != HTTPStatus.NOT_FOUND:
             raise
-        return error.message.startswith("auth: Role ")
+        return error.message.startswith(ErrorKind.V2_ROLE_MISSING.value)
     return True
 
 
