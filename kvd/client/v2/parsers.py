@@ -6,7 +6,12 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from kvd.client.errors import BadResponse, KeysError, RequestRejected
+from kvd.client.errors import (
+    MALFORMED_JSON,
+    KeysError,
+    RequestRejected,
+    malformed_response,
+)
 from kvd.client.transport.http_transport import RawResponse
 from kvd.client.v2.errors import make_keys_error
 from kvd.client.v2.values import Event, Node, Response, Role, User, Version
@@ -66,10 +71,8 @@ def parse_health(response: RawResponse) -> bool:
 def _parse_json(response: RawResponse, parse: Callable[[_Document], T]) -> T:
     try:
         return parse(json.loads(response.body))
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        raise BadResponse(
-            response.endpoint, "the response is not a valid v2 API response"
-        ) from None
+    except MALFORMED_JSON as error:
+        raise malformed_response(response.endpoint, "v2", error) from None
 
 
 def _parse_error(response: RawResponse) -> KeysError | RequestRejected:
@@ -81,14 +84,14 @@ def _parse_error(response: RawResponse) -> KeysError | RequestRejected:
             _require_str(document.get("cause", "")),
             int(document["index"]),
         )
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+    except MALFORMED_JSON:
         return RequestRejected(response.status, _error_message(response))
 
 
 def _error_message(response: RawResponse) -> str:
     try:
         return _require_str(json.loads(response.body)["message"])
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except MALFORMED_JSON:
         return response.body[:200].decode(errors="replace").strip()
 
 
