@@ -130,8 +130,6 @@ ROWS = [
                 '"key":"YQ==","limit":""',
                 '"key":"YQ==","limit":"x"',
                 '"key":"YQ==","limit":1.5',
-                '"key":"YQ==","limit":"1.0"',
-                '"key":"YQ==","limit":1e2',
                 '"key":"YQ==","limit":true',
                 '"key":"YQ==","limit":99999999999999999999',
                 '"key":"YQ==","serializable":"true"',
@@ -140,6 +138,16 @@ ROWS = [
             )
         ),
         (TXN, '{"compare":{"key":"YQ=="}}'),
+    ),
+    row(
+        "a whole number with a fraction",
+        (RANGE, '{"key":"YQ==","limit":1.0}'),
+        deviation="kvd accepts it, as newer releases of etcd do",
+    ),
+    row(
+        "a transaction with misspelled conditions",
+        (TXN, '{"compares":[{"key":"YQ=="}]}'),
+        deviation="kvd rejects it, while etcd runs it unconditionally",
     ),
     row(
         "a body that is not an object is rejected",

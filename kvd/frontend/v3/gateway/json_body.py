@@ -13,12 +13,14 @@ import re
 from binascii import Error as BadBase64Error
 from binascii import a2b_base64
 from collections.abc import Callable, Generator, Mapping
+from decimal import Decimal
 from functools import cache
 from json import JSONDecoder
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from google.protobuf.descriptor import FieldDescriptor
 
+from kvd.base.typos import is_within_one_typo
 from kvd.errors import Incident
 from kvd.frontend.v3.calls import BadBodyError
 from kvd.net.admission.scheduler import STEP_BYTES
@@ -45,6 +47,11 @@ _STRINGS_MAX: Final = 100_000  # maximum number of strings in a large body
 _VALUES_MAX: Final = 100_000
 _BLANKS: Final = re.compile(r"[ \t\r\n]*")
 _INTEGER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,19})")
+# The other forms of a number, within bounds that keep the conversion cheap.
+_DECIMAL: Final = re.compile(
+    r"-?(?:0|[1-9][0-9]{0,19})(?:\.[0-9]{1,40})?(?:[eE][+-]?[0-9]{1,2})?"
+)
+_CONDITIONS: Final = "compare"
 _NO_CHARACTER: Final = re.compile("[\ud800-\udfff]")
 _NOT_BASE64: Final = re.compile(rb"[^A-Za-z0-9+/]")
 _ESCAPE_BYTES: Final = 6  # ``\uXXXX``, the longest JSON escape sequence
@@ -305,6 +312,8 @@ class _MessageBuilder:
         fields = _field_specs_by_name(message.DESCRIPTOR)
         for given, value in document.items():
             field = fields.get(given)
+            if field is None and value and _CONDITIONS in fields:
+                _reject_misspelled_conditions(given, document)
             if field is None or value is None:
                 continue
             name = field.name
@@ -344,6 +353,12 @@ def _too_many_values_error() -> BadBodyError:
     return BadBodyError("the JSON document has too many values", Incident.FIXED_SIZE)
 
 
+def _reject_misspelled_conditions(name: str, txn: Mapping[str, object]) -> None:
+    """Reject an unknown name that would leave a transaction without its conditions."""
+    if _CONDITIONS not in txn and is_within_one_typo(name.lower(), _CONDITIONS):
+        raise BadBodyError(f'unknown field "{name}"; did you mean "{_CONDITIONS}"?')
+
+
 def _type_error(kind: str) -> BadBodyError:
     return BadBodyError(f"invalid JSON: expected {kind}")
 
@@ -369,9 +384,16 @@ def _read_bool(value: object) -> bool:
 
 
 def _read_integer(value: object) -> int:
-    """Parse an integer, which may be quoted. The protobuf library checks its range."""
-    if isinstance(value, str) and not isinstance(value, _RawNumber):
-        value = int(value) if _INTEGER.fullmatch(value) else value
+    """
+    Parse a whole number, which may be quoted, or written like ``60.0`` or ``6e1``.
+
+    The protobuf library checks its range.
+    """
+    if isinstance(value, str):
+        if _INTEGER.fullmatch(value):
+            return int(value)
+        if _DECIMAL.fullmatch(value) and (number := Decimal(value)) == int(number):
+            return int(number)
     if isinstance(value, bool) or not isinstance(value, int):
         raise _type_error("a whole number")
     return value

@@ -43,6 +43,8 @@ def read_long(data, kind=pb.PutRequest):
         ('{"key":null,"limit":null}', pb.RangeRequest()),
         ("null", pb.RangeRequest()),
         ('{"limit":"-1"}', pb.RangeRequest(limit=-1)),
+        ('{"limit":60.0,"revision":"6e1"}', pb.RangeRequest(limit=60, revision=60)),
+        ('{"limit":9007199254740993.0}', pb.RangeRequest(limit=2**53 + 1)),
         ('{"limit":5}', pb.RangeRequest(limit=5)),
         ('{"sort_order":"DESCEND"}', pb.RangeRequest(sort_order=2)),
         ('{"sortOrder":2}', pb.RangeRequest(sort_order=2)),
@@ -90,8 +92,9 @@ def test_uppercase_field_names_are_parsed():
         ('{"limit":"x"}', "expected a whole number"),
         ('{"limit":""}', "expected a whole number"),
         ('{"limit":1.5}', "expected a whole number"),
-        ('{"limit":"1.0"}', "expected a whole number"),
-        ('{"limit":1e2}', "expected a whole number"),
+        ('{"limit":"1e-1"}', "expected a whole number"),
+        ('{"limit":1e999999999}', "expected a whole number"),
+        ('{"limit":1e30}', "out of range"),
         ('{"limit":true}', "expected a whole number"),
         ('{"limit":9223372036854775808}', "out of range: 9223372036854775808"),
         ('{"limit":"%s"}' % ("9" * 5000), "expected a whole number"),
@@ -197,7 +200,7 @@ FILLER = b"A" * LONG_BYTES
         (b'{"x":[%b[]]}' % (b"[]," * 100_000), "too many values"),
         (b'{"x":[%b1e1]}' % (b"1e1," * 100_000), "too many values"),
         (b" " * (3 << 20), "too many values"),
-        (b'{"%b":1,"lease":1e5}' % FILLER, "expected a whole number"),
+        (b'{"%b":1,"lease":1e-5}' % FILLER, "expected a whole number"),
     ],
 )
 def test_invalid_large_body_is_rejected(data, problem):
@@ -214,3 +217,17 @@ def test_long_run_of_backslashes_is_rejected_with_little_cpu_time():
             read_long(b'{"value":"%b"}' % (b"\\" * (2 << 20)))
 
     assert count_executed_lines(read_it) < 1000
+
+
+@pytest.mark.parametrize("name", ["compares", "Compare", "compar"])
+@pytest.mark.parametrize("shape", ["%s", '{"success":[{"request_txn":%s}]}'])
+def test_transaction_with_misspelled_conditions_is_rejected(name, shape):
+    with pytest.raises(BadBodyError, match='did you mean "compare"'):
+        read(shape % json.dumps({name: [{"key": "YQ=="}]}), pb.TxnRequest)
+
+
+@pytest.mark.parametrize(
+    "text", ['{"compares":[]}', '{"compare":[],"compares":[{}]}', '{"comment":"x"}']
+)
+def test_unknown_name_that_loses_no_condition_is_ignored(text):
+    assert read(text, pb.TxnRequest) == pb.TxnRequest()
