@@ -7,6 +7,7 @@ from typing import TypeVar
 from kvd.store.v2.history import EventHistory
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.host import Host
+from kvd.testing.memory.net import MemoryReactor
 from kvd.testing.memory.simulation import MemorySimulation
 
 T = TypeVar("T")
@@ -31,6 +32,11 @@ class Member(Faults):
 
     def __repr__(self) -> str:
         return f"<member {self.name}>"
+
+    @property
+    def reactor(self) -> MemoryReactor:
+        """The reactor for the application under test, which all members share."""
+        return self._simulation.reactor
 
     # -- State -------------------------------------------------------------------------
 
