@@ -21,14 +21,14 @@ ROWS = [
     *(
         row(
             f"the characters {first:#04x} to {first + 15:#04x} in a value",
-            *(f"PUT $/a value=<%{byte:02X}>" for byte in range(first, first + 16)),
+            *(f"PUT $/a value=<{escaped(code)}>" for code in range(first, first + 16)),
         )
         for first in range(0, 256, 16)
     ),
     *(
         row(
             f"the characters {first:#04x} to {first + 15:#04x} in a key",
-            *(f"PUT $/a%{byte:02X}b value=" for byte in range(first, first + 16)),
+            *(f"PUT $/a{escaped(code)}b value=" for code in range(first, first + 16)),
             "GET $?sorted=true",
         )
         for first in range(0, 256, 16)
@@ -56,8 +56,9 @@ ROWS = [
     ),
     row(
         "each invalid UTF-8 byte becomes a replacement character",
+        "PUT $/a value=1",
         *(
-            f"PUT $/a value=x{bad}y"
+            f"PUT $/a?prevValue=x{bad}y value=2"
             for bad in (
                 "%FF",
                 "%C3",
@@ -93,7 +94,7 @@ ROWS = [
     ),
     row(
         "compared values are echoed unchanged",
-        "PUT $/a value=%FF%22",
+        "PUT $/a value=%C3%A9%22",
         "PUT $/a?prevValue=%FE%26 value=1",
         "DELETE $/a?prevValue=%5D%5B",
     ),

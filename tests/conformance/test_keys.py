@@ -495,10 +495,14 @@ SWAP = [
     ),
     row(
         "values are compared as bytes",
-        "PUT $/f value=%FF",
-        "PUT $/f?prevValue=%EF%BF%BD value=1",
-        "PUT $/f?prevValue=%FE value=1",
+        "PUT $/f value=%EF%BF%BD",
         "PUT $/f?prevValue=%FF value=1",
+        "PUT $/f?prevValue=%EF%BF%BD value=1",
+    ),
+    row(
+        "a value that is not UTF-8",
+        "PUT $/f value=%FF",
+        deviation="kvd rejects it, because no read could return it",
     ),
     row(
         "a compare-and-swap of a hidden key",
@@ -764,19 +768,23 @@ NO_VALUE = [
 
 NAMES = [
     row(
-        "names may hold any byte",
+        "names may hold any character",
         "PUT $/a%00b value=1",
         "PUT $/%3F%23%25 value=1",
-        "PUT $/%FF%FE value=1",
+        "PUT $/%C3%BF value=1",
         "GET $?sorted=true",
     ),
     row(
         "a name that is not UTF-8 is its own key",
-        "PUT $/%FF value=1",
-        "PUT $/%FE value=2",
+        "PUT $/%EF%BF%BD value=1",
         "GET $/%FF",
-        "GET $/%FE",
+        "DELETE $/%FE",
         "GET $/%EF%BF%BD",
+    ),
+    row(
+        "a new key that is not UTF-8",
+        "PUT $/%FF value=1",
+        deviation="kvd rejects it, because no listing could name it",
     ),
     row("names may be long", f"PUT $/{'n' * 2000} value=1", f"GET $/{'n' * 2000}"),
     row(

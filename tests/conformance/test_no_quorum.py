@@ -19,10 +19,10 @@ pytestmark = pytest.mark.oracle
 
 TIMEOUT_SECONDS = 5.0 + 2 * ELECTION_MS / 1000
 SERVED_WITHOUT_QUORUM = (
-    "GET /v2/keys/a",
-    "GET /v2/keys/no",
-    "HEAD /v2/keys/a",
-    "GET /v2/keys?recursive=true&sorted=true",
+    "GET /v2/keys/a?quorum=false",
+    "GET /v2/keys/no?quorum=false",
+    "HEAD /v2/keys/a?quorum=false",
+    "GET /v2/keys?recursive=true&sorted=true&quorum=false",
     "GET /v2/keys/a?wait=true&waitIndex=8",
     "w> GET /v2/keys/a?wait=true",
     "GET /v2/members",
@@ -262,6 +262,9 @@ def test_member_without_quorum_responds_like_etcd(failing) -> None:
             [pool.submit(_timed_step, side(which), step) for which in (0, 1)]
             for step in CHANGES
         ]
+        by_default = [
+            pool.submit(_timed_step, side(which), "GET /v2/keys/a") for which in (0, 1)
+        ]
         for which in (0, 1):
             _check_statistics_without_a_leader(failing[which][last[which]])
         for step in SERVED_WITHOUT_QUORUM:
@@ -278,6 +281,15 @@ def test_member_without_quorum_responds_like_etcd(failing) -> None:
             assert oracle[0] == subject[0], step
             if SUBJECT is Implementation.KVD:
                 assert subject[1] < TIMEOUT_SECONDS - 0.7, step
+        _check_default_read(*(future.result()[0] for future in by_default))
+
+
+def _check_default_read(oracle: str, subject: str) -> None:
+    """Unlike etcd, kvd serves a read that may be stale only if it says so."""
+    assert "200 OK" in oracle
+    if SUBJECT is Implementation.KVD:
+        assert "500 Internal Server Error" in subject
+        assert "quorum=false" in subject
 
 
 def _check_statistics_without_a_leader(server: Server) -> None:

@@ -19,6 +19,18 @@ def put(content_type: str | None, body: bytes, target: str = "$/a") -> RawStep:
     return RawStep(head.encode("latin-1") + b"\r\n\r\n" + body)
 
 
+VALUE_IN_URL = "$/a?value=2"
+EMPTY = "kvd rejects the write, while etcd stores an empty value"
+OTHER_BODIES = (
+    ("text/plain", b"value=1"),
+    ("application/json", b'{"value":"1"}'),
+    (
+        "multipart/form-data; boundary=x",
+        b'--x\r\nContent-Disposition: form-data; name="value"\r\n\r\n1\r\n--x--\r\n',
+    ),
+    (None, b"value=1"),
+    ("multipart/mixed", b"x"),
+)
 METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE", "PATCH", "TRACE", "get", "X")
 TARGETS = (
     "/v2/keys",
@@ -103,35 +115,42 @@ SOURCES = [
     ),
     row(
         "names are case sensitive, others are ignored",
-        "PUT $/a Value=1&VALUE=2&x=y&prevexist=junk",
+        "PUT $/a Value=1&VALUE=2&value=3&x=y&TTL=junk",
         "GET $/a?Wait=true&RECURSIVE=junk",
     ),
     row(
+        "a misspelled condition",
+        "PUT $/a value=1&prevExists=true",
+        deviation="kvd rejects it, while etcd writes unconditionally",
+    ),
+    row(
+        "a condition in the body of a DELETE",
+        "PUT $/a value=1",
+        "DELETE $/a prevValue=2",
+        deviation="kvd rejects it, while etcd deletes unconditionally",
+    ),
+    row(
         "a plus is a space, escapes are bytes",
-        "PUT $/a value=a+b%2Bc%20d%00%FF%C3%A9",
+        "PUT $/a value=a+b%2Bc%20d%00%C3%A9",
         "GET $/a",
     ),
     row(
         "empty and nameless fields are accepted",
         "PUT $/a &&value=1&&=x&valueless&",
         "PUT $/b value",
-        "PUT $/c =&=",
+        "PUT $/c =&=&value=",
         "PUT $/d value=a=b",
     ),
     row(
-        "a body of another type is not read",
-        put("text/plain", b"value=1"),
-        put("application/json", b'{"value":"1"}'),
-        put(
-            "multipart/form-data; boundary=x",
-            (
-                b'--x\r\nContent-Disposition: form-data; name="value"\r\n\r\n1\r\n'
-                b"--x--\r\n"
-            ),
-        ),
-        put(None, b"value=1"),
-        put("multipart/mixed", b"x"),
+        "a body of another type is not parsed",
+        *(put(kind, body, VALUE_IN_URL) for kind, body in OTHER_BODIES),
+        put("application/json", b"{}"),
     ),
+    *(
+        row(f"a body of type {kind} without a value", put(kind, body), deviation=EMPTY)
+        for kind, body in OTHER_BODIES
+    ),
+    row("a form without a value", "PUT $/a Value=1", deviation=EMPTY),
     row(
         "a form's type may have any case and parameters",
         put("APPLICATION/X-WWW-Form-UrlEncoded", b"value=1"),
@@ -139,11 +158,11 @@ SOURCES = [
         put(" application/x-www-form-urlencoded ;charset=utf-8", b"value=1"),
         put('application/x-www-form-urlencoded; a="b;c"', b"value=1"),
     ),
-    row("an empty content type counts as missing", put("", b"value=1")),
+    row("an empty content type counts as missing", put("", b"value=1", VALUE_IN_URL)),
     *(
         row(
             f"the type {bad!r} is an error or not",
-            put(bad, b"value=1"),
+            put(bad, b"value=1", VALUE_IN_URL),
             put(bad, b"value=1", "$/b?value=%zz"),
         )
         for bad in (
@@ -231,8 +250,9 @@ SOURCES = [
         "while etcd discards up to 256 KiB more and keeps it open",
     ),
     row(
-        "a too large body of another type is not read",
+        "a too large body of another type",
         put("text/plain", b"x" * (10 * MIB + 5)),
+        deviation=EMPTY,
     ),
 ]
 

@@ -395,13 +395,21 @@ STREAMS = [
         "w<",
     ),
     row(
-        "a stream from a past index sends only one event",
+        "a stream from a past index starts with that event",
+        "PUT $/a value=1",
+        "w> GET $/a?wait=true&stream=true&waitIndex=@1",
+        "w<",
+        "w< nothing",
+    ),
+    row(
+        "a stream from a past index after its first event",
         "PUT $/a value=1",
         "PUT $/a value=2",
         "w> GET $/a?wait=true&stream=true&waitIndex=@1",
         "w<",
         "PUT $/a value=3",
         "w< nothing",
+        deviation="kvd delivers all later events, while etcd falls silent",
     ),
     row(
         "a stream from a past index without a match is live",

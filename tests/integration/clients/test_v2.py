@@ -141,14 +141,14 @@ async def any_key_and_value(reactor, url):
         assert (node.key, node.value) == (key, key)
         found = await client.compare_and_delete(key, prev_value=key)
         assert found.previous.value == key
-    await client.set(b"/odd/\xff\x00", b"\xfe")
-    assert (await client.get(b"/odd/\xff\x00")).node.value == "\ufffd"
-    await client.compare_and_swap(b"/odd/\xff\x00", "", prev_value=b"\xfe")
+    await client.set(b"/odd/\xc3\xbf\x00", b"\xc3\xbe")
+    assert (await client.get(b"/odd/\xc3\xbf\x00")).node.value == "\xfe"
+    await client.compare_and_swap(b"/odd/\xc3\xbf\x00", "", prev_value=b"\xc3\xbe")
     await client.set("/odd/long", "x" * 3_000_000)
     assert len((await client.get("/odd/long")).node.value) == 3_000_000
     assert [item.key for item in await client.ls("/odd")] == [
         "/odd/long",
-        "/odd/\ufffd\x00",
+        "/odd/\xff\x00",
     ]
     await client.delete("/odd", recursive=True)
     await client.close()
