@@ -13,7 +13,6 @@ import sys
 from datetime import UTC, datetime
 
 from kvd.client.sync import Client
-from kvd.client.v3 import owned
 
 today = datetime.now(UTC).date().isoformat()
 
@@ -30,4 +29,4 @@ with Client(sys.argv[1:]) as client:
             print("skipped: the report is already done")
             sys.exit()
         print(f"writing the report for {today}")
-        client.put("/jobs/report/last-run", today, when=[owned(held)])
+        client.put("/jobs/report/last-run", today)

@@ -17,7 +17,6 @@ from fastapi import FastAPI, HTTPException, Request
 
 from kvd.client import ClientError, LockLost, NoResponse
 from kvd.client.aio import Client
-from kvd.client.v3 import owned
 
 ADDRESS = os.environ["ADDRESS"]
 ENDPOINTS = os.environ["ENDPOINTS"].split(",")
@@ -29,9 +28,9 @@ async def lead(client, election, config):
     while True:
         try:
             # Losing the leadership cancels the block, which raises LockLost.
-            async with election.campaign(ADDRESS) as held:
+            async with election.campaign(ADDRESS):
                 while True:
-                    await client.put("/greeter/swept-by", ADDRESS, when=[owned(held)])
+                    await client.put("/greeter/swept-by", ADDRESS)
                     await asyncio.sleep(config["sweep-seconds"])
         except ClientError as problem:
             log.warning("campaigning again: %s", problem)

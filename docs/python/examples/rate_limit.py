@@ -63,7 +63,7 @@ class Limit:
     async def _taken(self, who):
         """Return the remaining TTL of each occupied slot, from a local read."""
         try:
-            found = await self._client.get(f"/limit/{who}")
+            found = await self._client.get(f"/limit/{who}", quorum=False)
         except KeyNotFound:
             return {}
         return {node.name: node.ttl for node in found.node.nodes}
