@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import shutil
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import BinaryIO, Final, cast
+from typing import Final
 
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.commands.move.file_transfer import connect_end
 from kvd.cli.kvctl.commands.move.import_file import (
-    InvalidExportFile,
+    open_export,
     read_records,
     records_in_creation_order,
-    validate_file,
 )
 from kvd.cli.kvctl.commands.move.importer import Importer, ImportOutcome
 from kvd.cli.kvctl.commands.move.v2_store import normalize_prefix
-from kvd.cli.kvctl.connection.transport import error_text
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.progress import progress_bar
 
@@ -34,12 +30,8 @@ def run(context: Context) -> int:
     if prefix and api == "2":
         prefix = normalize_prefix(prefix)
     ordered = not (context.is_set("unordered") or context.is_set("dry-run"))
-    with _open_input(context) as file:
-        try:
-            header, count = validate_file(file, api)
-        except InvalidExportFile as broken:
-            problem = f"nothing was imported, because {context.args[0]} is invalid"
-            raise CommandError(f"{problem}\n{broken}") from None
+    with open_export(context, context.args[0], "nothing was imported") as export:
+        file, header, count = export
         end = connect_end(context)
         importer = Importer(
             clients=end.clients,
@@ -76,7 +68,11 @@ def _report_afterward(
         summary = ", ".join(
             f"{counts[it]} {would}{it.value}" for it in ImportOutcome if counts[it]
         )
-        context.print_lines(f"{summary or 'nothing imported'}; {count} in the file")
+        if context.output == "json":
+            totals = {it.name.lower(): counts[it] for it in ImportOutcome}
+            context.print_json({**totals, "records": count, "dry_run": bool(would)})
+        else:
+            context.print_lines(f"{summary or 'nothing imported'}; {count} in the file")
         for note in importer.notes:
             context.warn(f"kvctl: {note}")
         if counts.total() < count:
@@ -97,35 +93,3 @@ def _parse_conflict_policy(context: Context) -> ImportOutcome:
     if context.is_set("overwrite"):
         return ImportOutcome.REPLACED
     return ImportOutcome.SKIPPED if context.is_set("skip") else ImportOutcome.CONFLICT
-
-
-@contextmanager
-def _open_input(context: Context) -> Iterator[BinaryIO]:
-    """
-    Open the input as a seekable file, because it is read twice.
-
-    A pipe is first copied to a temporary file.
-
-    :raises CommandError: if the input cannot be opened.
-    """
-    path = context.args[0]
-    try:
-        if path == "-":
-            file = _spool_to_temporary_file(context.data_input())
-        else:
-            file = open(path, "rb")  # noqa: SIM115 -- closed below
-            if not file.seekable():
-                with file as pipe:
-                    file = _spool_to_temporary_file(pipe)
-    except OSError as error:
-        raise CommandError(f"cannot read {path}: {error_text(error)}") from None
-    with file:
-        yield file
-
-
-def _spool_to_temporary_file(source: BinaryIO) -> BinaryIO:
-    """Copy an unseekable stream to an anonymous temporary file."""
-    file = cast(BinaryIO, tempfile.TemporaryFile())  # noqa: SIM115 -- closed by the caller
-    shutil.copyfileobj(source, file)
-    file.seek(0)
-    return file

@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import BinaryIO, Final
+import io
+import json
+import re
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import IO, BinaryIO, Final, NamedTuple, cast
 
 from kvd.base.gocompat.strings import printable
+from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.commands.move.records import (
-    LINE_BYTES_MAX,
+    LINE_CHARACTERS_MAX,
     EndMarker,
     Header,
     MalformedLine,
     Record,
     decode,
 )
+from kvd.cli.kvctl.connection.transport import error_text
 from kvd.cli.kvctl.errors import CommandError
 
 PROBLEMS_MAX: Final = 20
+_UNDECODED_BYTE: Final = re.compile("[\udc80-\udcff]")
 
 
 class InvalidExportFile(CommandError):
@@ -31,18 +39,77 @@ class InvalidExportFile(CommandError):
         self.problems = tuple(problems)
 
 
-def validate_file(file: BinaryIO, api: str = "2") -> tuple[Header, int]:
+class ValidExport(NamedTuple):
+    """An export file that has been validated and rewound."""
+
+    file: IO[str]
+    header: Header
+    record_count: int
+
+
+@contextmanager
+def open_export(context: Context, path: str, outcome: str) -> Iterator[ValidExport]:
     """
-    Validate the whole file and rewind it. Return its header and record count.
+    Open and validate an export for the selected API. ``-`` is standard input.
+
+    :param outcome: what an error message says first, such as ``nothing was imported``.
+    :raises CommandError: if the file cannot be read or is invalid.
+    """
+    api = context.string_flag("api")
+    with ExitStack() as stack:
+        try:
+            is_stdin = path == "-"
+            data = (
+                context.data_input()
+                if is_stdin
+                else stack.enter_context(open(path, "rb"))
+            )
+            file: IO[str] = stack.enter_context(as_text(data))
+            if is_stdin or not file.seekable():
+                # Copy the input while validating it, which stops at endless garbage.
+                pipe = file
+                file = stack.enter_context(
+                    tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace")
+                )
+                header, count = validate_file(pipe, api, file.write)
+            else:
+                header, count = validate_file(file, api)
+            file.seek(0)
+        except OSError as error:
+            raise CommandError(f"cannot read {path}: {error_text(error)}") from None
+        except InvalidExportFile as broken:
+            problem = f"{outcome}, because {path} is invalid"
+            raise CommandError(f"{problem}\n{broken}") from None
+        yield ValidExport(file, header, count)
+
+
+@contextmanager
+def as_text(data: BinaryIO) -> Iterator[IO[str]]:
+    """Decode a file in any encoding that JSON allows, and leave it open afterward."""
+    buffered = io.BufferedReader(cast(io.RawIOBase, data))
+    encoding = json.detect_encoding(buffered.peek(4))
+    text = io.TextIOWrapper(buffered, encoding, "surrogateescape")
+    try:
+        yield text
+    finally:
+        text.detach().detach()
+
+
+def validate_file(
+    file: IO[str], api: str = "2", copy: Callable[[str], object] = len
+) -> tuple[Header, int]:
+    """
+    Validate the whole file, and return its header and record count.
 
     :param api: the API version that the file must be for.
+    :param copy: called with each line.
     :raises InvalidExportFile: with the errors of all lines.
     """
-    start = file.tell()
     validator = _FileValidator(api)
-    for number, data in _numbered_lines(file):
+    for number, text in _numbered_lines(file):
+        copy(text)
         try:
-            validator.check_line(data)
+            validator.check_line(text)
         except MalformedLine as error:
             validator.problems.append(f"line {number}: {error}")
         if len(validator.problems) >= PROBLEMS_MAX:
@@ -54,37 +121,36 @@ def validate_file(file: BinaryIO, api: str = "2") -> tuple[Header, int]:
         validator.finish()
     if validator.problems or validator.header is None:
         raise InvalidExportFile(validator.problems)
-    file.seek(start)
     return validator.header, validator.count
 
 
-def read_records(file: BinaryIO, api: str = "2") -> Iterator[tuple[int, Record]]:
+def read_records(file: IO[str], api: str = "2") -> Iterator[tuple[int, Record]]:
     """
     Yield the line number and record of each key in a validated file.
 
     :raises InvalidExportFile: if the file has changed since it was validated.
     """
-    for number, data in _numbered_lines(file):
-        record = _decode_record(number, data, api)
+    for number, text in _numbered_lines(file):
+        record = _decode_record(number, text, api)
         if record is not None:
             yield number, record
 
 
-def records_in_creation_order(file: BinaryIO, api: str) -> Iterator[tuple[int, Record]]:
+def records_in_creation_order(file: IO[str], api: str) -> Iterator[tuple[int, Record]]:
     """
     Like :func:`read_records`, but yield the keys in creation order.
 
     Values are not kept in memory for sorting.
     """
     positions, offset = [], file.tell()
-    for number, data in _numbered_lines(file):
-        record = _decode_record(number, data, api)
+    for number, text in _numbered_lines(file):
+        record = _decode_record(number, text, api)
         if record is not None:
             positions.append((record.revisions.created, number, offset))
-        offset += len(data)
+        offset = file.tell()
     for _, number, offset in sorted(positions):
         file.seek(offset)
-        record = _decode_record(number, file.readline(LINE_BYTES_MAX + 1), api)
+        record = _decode_record(number, _read_line(file, number), api)
         if record is None:
             raise InvalidExportFile(
                 [f"line {number}: the file changed during the import"]
@@ -92,21 +158,41 @@ def records_in_creation_order(file: BinaryIO, api: str) -> Iterator[tuple[int, R
         yield number, record
 
 
-def _decode_record(number: int, data: bytes, api: str) -> Record | None:
+def _decode_record(number: int, text: str, api: str) -> Record | None:
     try:
-        line = decode(data, api)
+        line = None if text.isspace() else decode(text, api)
     except MalformedLine as error:
         raise InvalidExportFile([f"line {number}: {error}"]) from None
     return line if isinstance(line, Record) else None
 
 
-def _numbered_lines(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
-    number = 0
-    while data := file.readline(LINE_BYTES_MAX + 1):
+def _numbered_lines(file: IO[str]) -> Iterator[tuple[int, str]]:
+    number = 1
+    while text := _read_line(file, number):
+        yield number, text
         number += 1
-        yield number, data
-        while len(data) > LINE_BYTES_MAX and not data.endswith(b"\n"):
-            data = file.readline(LINE_BYTES_MAX + 1)
+
+
+def _read_line(file: IO[str], number: int) -> str:
+    """
+    Read one line.
+
+    :raises InvalidExportFile: if the rest of the file cannot be read. A line that is
+        too long is not skipped, because it may never end.
+    """
+    try:
+        text = file.readline(LINE_CHARACTERS_MAX + 1)
+    except UnicodeDecodeError as error:
+        problem = f"the file is not valid {error.encoding}: {error.reason}"
+        raise InvalidExportFile([problem]) from None
+    if len(text) > LINE_CHARACTERS_MAX:
+        problem = f"the line is longer than {LINE_CHARACTERS_MAX} characters"
+        raise InvalidExportFile([f"line {number}: {problem}"])
+    return text
+
+
+def _is_utf8(data: bytes) -> bool:
+    return data.decode(errors="replace").encode() == data
 
 
 class _FileValidator:
@@ -137,17 +223,20 @@ class _FileValidator:
                 f"{self.count}"
             )
 
-    def check_line(self, data: bytes) -> None:
+    def check_line(self, text: str) -> None:
         """
         Validate the next line.
 
         :raises MalformedLine: if the line is invalid or out of place.
         """
-        if len(data) > LINE_BYTES_MAX:
-            raise MalformedLine(f"the line is longer than {LINE_BYTES_MAX} bytes")
+        if text.isspace():
+            return
+        if not text.isascii() and (found := _UNDECODED_BYTE.search(text)):
+            byte = found[0].encode(errors="surrogateescape").hex()
+            raise MalformedLine(f"byte 0x{byte} is not UTF-8; save the file as UTF-8")
         if self._end is not None:
             raise MalformedLine("unexpected data after the end marker")
-        line = decode(data, self.api)
+        line = decode(text, self.api)
         if isinstance(line, Header):
             if line.api != self.api:
                 other = f"kvctl --api {line.api} import"
@@ -180,6 +269,8 @@ class _FileValidator:
             )
         if self.api == "2" and key == b"/":
             raise MalformedLine("the root directory cannot be imported as a key")
+        if self.api == "2" and not _is_utf8(record.value or b""):
+            raise MalformedLine("a v2 value must be UTF-8; import other bytes with v3")
         if not record.lossy:
             mark = hash(key)
             if mark in self._seen:

@@ -14,7 +14,7 @@ import attrs
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.apis.gateway import as_bytes
 from kvd.cli.kvctl.commands.move.clients import ClusterClients, run_concurrently
-from kvd.cli.kvctl.commands.move.records import Header, Record, encode_with_replacement
+from kvd.cli.kvctl.commands.move.records import Header, Record
 from kvd.cli.kvctl.commands.move.v2_store import V2Store
 from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.connection.library import library_error
@@ -170,11 +170,10 @@ class Importer:
     async def _has_same_content(self, record: Record, existing: Record) -> bool:
         if (record.key, record.is_permanent) != (existing.key, existing.is_permanent):
             return False
-        if not existing.lossy or not isinstance(self._store, V2Store):
-            return record.value == existing.value
-        text = (record.value or b"").decode(errors="surrogateescape")
-        if encode_with_replacement(text) != existing.value:
+        if record.value != existing.value:
             return False
+        if not (existing.lossy and isinstance(self._store, V2Store)):
+            return True
         # The v2 API replaces invalid UTF-8 in its responses, so the value that was read
         # may be inexact. Let the server compare the stored bytes instead.
-        return self._dry or not text or await self._store.has_value(record)
+        return self._dry or not record.value or await self._store.has_value(record)

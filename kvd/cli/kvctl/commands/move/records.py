@@ -7,8 +7,7 @@ Key records, and their encoding in an export file as one JSON object per line.
     {"format":"kvd-export","version":1,"prefix":"/","index":9,"consistency":"index"}
     {"key":"/empty","dir":true}
     {"key":"/session","value":"...","ttl":27,"created":7}
-    {"key":"/bytes","value64":"/w=="}
-    {"end":3}
+    {"end":2}
 
     {"format":"kvd-export","version":2,"prefix":"","index":9,"consistency":"index"}
     {"key":"/session","value":"...","ttl":27,"lease":"2d4ab5e38b94ce21"}
@@ -33,7 +32,7 @@ VERSIONS: Final = {"2": 1, "3": 2}
 REPLACEMENT: Final = "\N{REPLACEMENT CHARACTER}"
 # The line length limit of an export file. It fits the largest possible value, even if
 # every byte needs a six-byte JSON escape.
-LINE_BYTES_MAX: Final = 64 << 20
+LINE_CHARACTERS_MAX: Final = 64 << 20
 TTL_TOLERANCE_SECONDS: Final = 2
 """Remaining TTLs within this many seconds count as equal, to allow for latency."""
 MARKER: Final = "kvctl-move"
@@ -46,6 +45,16 @@ resume, and its absence protects a live cluster from being overwritten.
 _PAGE_KEYS_MAX: Final = 2000
 _PAGE_BYTES: Final = 1 << 20
 _TTL_MAX: Final = 2**63 - 1
+_TOKENS_MAX: Final = 10_000
+_FEW_TOKENS: Final = re.compile(
+    rf'(?:"(?:[^"\\]++|\\.)*+"|[^"]){{0,{_TOKENS_MAX}}}+', re.DOTALL
+)
+"""
+Matches a line whose length is in a few strings, like that of any record.
+
+Parsing a long line of another shape, such as ``[{},{},...]``, would take gigabytes.
+"""
+_NOT_AN_OBJECT: Final = "expected one JSON object per line"
 _INDEX = "index"
 _DIRECTORIES = "directory"
 
@@ -164,7 +173,7 @@ def encode(line: Line, api: str = "2") -> bytes:
             document: dict[str, object] = {
                 "format": FORMAT,
                 "version": VERSIONS[line.api],
-                **_encode_bytes_field(
+                **encode_bytes_field(
                     "prefix", line.prefix.encode("utf-8", "surrogateescape")
                 ),
                 "index": line.index,
@@ -172,10 +181,10 @@ def encode(line: Line, api: str = "2") -> bytes:
             }
         case Record():
             if api == "2" and line.key.endswith(b"/"):
-                document = _encode_bytes_field("key", line.key[:-1]) | {"dir": True}
+                document = encode_bytes_field("key", line.key[:-1]) | {"dir": True}
             else:
-                document = _encode_bytes_field("key", line.key)
-                document |= _encode_bytes_field("value", line.value or b"")
+                document = encode_bytes_field("key", line.key)
+                document |= encode_bytes_field("value", line.value or b"")
             if line.lease:
                 document["lease"] = f"{line.lease:016x}"
             if line.ttl is not None:
@@ -190,7 +199,7 @@ def encode(line: Line, api: str = "2") -> bytes:
     return text.encode("utf-8") + b"\n"
 
 
-def decode(data: bytes, api: str = "2") -> Line:
+def decode(text: str, api: str = "2") -> Line:
     """
     Decode one line of an export file, with or without its newline.
 
@@ -199,15 +208,15 @@ def decode(data: bytes, api: str = "2") -> Line:
     :param api: the API version of the keys.
     :raises MalformedLine: if the line is invalid.
     """
+    if len(text) > _TOKENS_MAX and not _FEW_TOKENS.fullmatch(text):
+        raise MalformedLine(_NOT_AN_OBJECT)
     try:
         # The document is typed as Any because each field is validated separately.
-        document: Any = json.loads(data.decode("utf-8"))
-    except UnicodeDecodeError:
-        raise MalformedLine("expected UTF-8") from None
+        document: Any = json.loads(text)
     except (ValueError, RecursionError):
-        raise MalformedLine("expected one JSON object per line") from None
+        raise MalformedLine(_NOT_AN_OBJECT) from None
     if not isinstance(document, dict):
-        raise MalformedLine("expected one JSON object per line")
+        raise MalformedLine(_NOT_AN_OBJECT)
     if "format" in document:
         return _parse_header(document)
     if "end" in document:
@@ -215,7 +224,7 @@ def decode(data: bytes, api: str = "2") -> Line:
     return _parse_record(document, api)
 
 
-def _encode_bytes_field(name: str, data: bytes) -> dict[str, object]:
+def encode_bytes_field(name: str, data: bytes) -> dict[str, object]:
     """Encode bytes as a UTF-8 field ``name``, or else as a base64 field ``name64``."""
     try:
         return {name: data.decode("utf-8")}
@@ -279,7 +288,7 @@ def _parse_value(document: Mapping[str, object]) -> bytes | None:
 
 
 def _parse_bytes_field(document: Mapping[str, object], name: str) -> bytes:
-    """Decode a UTF-8 or base64 field written by :func:`_encode_bytes_field`."""
+    """Decode a UTF-8 or base64 field written by :func:`encode_bytes_field`."""
     content = document.get(name)
     if not isinstance(content, str):
         raise MalformedLine(f'the "{name}" field must be a string')

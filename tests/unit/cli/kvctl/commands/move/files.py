@@ -10,6 +10,8 @@ from kvd.cli.kvctl.commands.move.file_transfer import ClusterEnd
 from kvd.cli.kvctl.commands.move.records import EndMarker, Header, Record, encode
 from kvd.cli.kvctl.connection.transport import EndpointResponse
 from kvd.client.v2 import KeyNotFound
+from kvd.client.v3 import Put, prefix
+from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.testing import InMemoryMember
 from tests.unit.cli.kvctl.fake_transport import make_context, run_command
 
@@ -27,6 +29,30 @@ def export_file(*records, prefix="/p", api="2", count=None):
     return b"".join(encode(line, api) for line in lines)
 
 
+def enable_v3_auth(member, **prefixes_by_user):
+    """Add root, and users who may only read one prefix. Every password is ``pw``."""
+    client = member.v3_client()
+
+    def call(method, **message):
+        member.result_of(client.call(f"auth/{method}", message))
+
+    for name in ("root", *prefixes_by_user):
+        call("role/add", name=name)
+        call("user/add", name=name, password="pw")
+        call("user/grant", user=name, role=name)
+    for name, keys in prefixes_by_user.items():
+        permission = {"key": prefix(keys).first, "range_end": prefix(keys).end}
+        call("role/grant", name=name, perm=permission)
+    call("enable")
+
+
+def store_old_bytes(member, key, value):
+    """Write a v2 key that need not be UTF-8, as only old data can have."""
+    path = key.decode(errors="surrogateescape")
+    body = encode_command(Command(Op.SET, path, value))
+    member.result_of(member._host.parts.proposer.write("v2", body, 0, None))
+
+
 class FileTransfers:
     """
     Runs commands against a member.
@@ -40,6 +66,7 @@ class FileTransfers:
         self.result_of = self.member.result_of
         self.v2, self.v3 = self.member.client(), self.member.v3_client()
         self.limits = LIMITS
+        self.auth = None
         self.sent = []
         self.on_request = lambda _: None
 
@@ -48,9 +75,10 @@ class FileTransfers:
             self.sent.append(request)
             self.on_request(request)
 
-        v2 = self.member.client(observe=observe, limits=self.limits)
-        v3 = self.member.v3_client(observe=observe, limits=self.limits)
-        return ClusterEnd(context.cluster, ClusterClients("cluster", v2, v3, len, 5), 4)
+        options = {"observe": observe, "limits": self.limits, "auth": self.auth}
+        v2, v3 = self.member.client(**options), self.member.v3_client(**options)
+        clients = ClusterClients("cluster", v2, v3, len, 5)
+        return ClusterEnd(context.cluster, clients, 4)
 
     def run(self, line, stdin=b"", other_api=None):
         """:param other_api: the response to the count of keys in the other API."""
@@ -59,7 +87,8 @@ class FileTransfers:
             context.transport.send = lambda *_: EndpointResponse(
                 "", 200, {}, json.dumps(other_api or {}).encode()
             )
-        return run_command(context)
+        with context.closing:
+            return run_command(context)
 
     def put(self, key, value=None, ttl=None):
         """Create a v2 key, or a directory if there is no value."""
@@ -67,6 +96,17 @@ class FileTransfers:
             self.result_of(self.v2.mkdir(key, ttl=ttl))
         else:
             self.result_of(self.v2.set(key, value, ttl=ttl))
+
+    def put_v3(self, values):
+        """Write v3 keys at one revision, and return it."""
+        puts = [Put(key, value) for key, value in values.items()]
+        return self.result_of(self.v3.txn(then=puts)).revision
+
+    def v3_values(self):
+        return {kv.key: kv.value for kv in self.result_of(self.v3.range(prefix("")))}
+
+    def revision(self):
+        return self.result_of(self.v3.range("/")).revision
 
     def node(self, key):
         try:

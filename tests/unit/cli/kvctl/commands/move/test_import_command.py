@@ -9,11 +9,15 @@ import pytest
 from kvd.cli.kvctl.commands.move.importer import NOTES_MAX
 from kvd.cli.kvctl.commands.move.records import Record, Revisions
 from kvd.client.v3 import prefix
-from tests.unit.cli.kvctl.commands.move.files import export_file, v2_record
+from tests.unit.cli.kvctl.commands.move.files import (
+    export_file,
+    store_old_bytes,
+    v2_record,
+)
 
 RECORDS = (
     v2_record("/p/a", b"1"),
-    v2_record("/p/b", b"\xff"),
+    v2_record("/p/b", "é".encode()),
     v2_record("/p/c", ttl=50),
     v2_record("/p/c/d", b"2"),
     v2_record("/p/e", "\ufffd".encode(), lossy=True),
@@ -136,9 +140,17 @@ def test_conflict_policy_decides_the_outcome_for_an_existing_key(transfers, flag
 
 
 def test_values_that_differ_only_in_invalid_utf8_are_in_conflict(transfers):
-    transfers.put("/a", b"\xff\xff")
-    assert outcome(transfers, v2_record("/a", b"\xff\xfe")) == "in conflict"
-    assert outcome(transfers, v2_record("/a", b"\xff\xff")) == "unchanged"
+    record = v2_record("/a", "\ufffd".encode())
+    store_old_bytes(transfers.member, b"/a", b"\xff")
+    assert outcome(transfers, record) == "in conflict"
+    transfers.put("/a", "\ufffd")
+    assert outcome(transfers, record) == "unchanged"
+
+
+def test_v2_value_that_is_not_utf8_is_rejected_before_any_write(transfers):
+    file = export_file(v2_record("/p/a", b"1"), v2_record("/p/b", b"\xff"))
+    assert "line 3: a v2 value must be UTF-8" in transfers.run("import -", file).err
+    assert not transfers.sent
 
 
 def test_overwrite_never_deletes_the_contents_of_a_directory(transfers):

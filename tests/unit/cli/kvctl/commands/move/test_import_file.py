@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from io import BytesIO
+from io import StringIO
 
 import pytest
 
@@ -20,8 +20,10 @@ A, B = Record(b"/p/a", b"1"), Record(b"/p/b", b"2")
 
 
 def export_file(*lines):
-    return BytesIO(
-        b"".join(line if isinstance(line, bytes) else encode(line) for line in lines)
+    return StringIO(
+        b"".join(
+            line if isinstance(line, bytes) else encode(line) for line in lines
+        ).decode()
     )
 
 
@@ -31,9 +33,10 @@ def problems(*lines):
     return list(raised.value.problems)
 
 
-def test_validating_an_import_file_counts_its_records_and_rewinds_it():
+def test_validating_an_import_file_counts_its_records():
     file = export_file(HEADER, A, B, EndMarker(2))
     assert validate_file(file) == (HEADER, 2)
+    file.seek(0)
     assert list(read_records(file)) == [(2, A), (3, B)]
 
 
@@ -68,7 +71,7 @@ def test_empty_file_is_invalid():
 def test_every_invalid_line_is_reported_with_its_number():
     bad = b'{"key":"x","value":""}\n'
     found = problems(
-        HEADER, bad, A, HEADER, A, Record(b"/q/", b""), b"\n", EndMarker(1), B
+        HEADER, bad, A, HEADER, A, Record(b"/q/", b""), b"x\n", EndMarker(1), B
     )
     assert [item.partition(":")[0] for item in found] == [
         f"line {number}" for number in (2, 4, 5, 6, 7, 9)
@@ -103,16 +106,16 @@ def test_keys_that_look_equal_after_replacing_invalid_utf8_are_not_duplicates():
 
 
 def test_number_of_reported_problems_is_limited():
-    found = problems(HEADER, *[b"\n"] * (PROBLEMS_MAX + 5))
+    found = problems(HEADER, *[b"x\n"] * (PROBLEMS_MAX + 5))
     assert len(found) == PROBLEMS_MAX + 1
     assert found[-1] == "too many errors; the rest of the file was not checked"
 
 
-def test_overlong_line_is_reported_and_skipped(monkeypatch):
-    monkeypatch.setattr(import_file, "LINE_BYTES_MAX", 200)
+def test_overlong_line_ends_the_validation(monkeypatch):
+    monkeypatch.setattr(import_file, "LINE_CHARACTERS_MAX", 200)
     long = Record(b"/p/long", b"x" * 1000)
-    assert problems(HEADER, long, A, EndMarker(1)) == [
-        "line 2: the line is longer than 200 bytes"
+    assert problems(HEADER, long, b"x\n", EndMarker(1)) == [
+        "line 2: the line is longer than 200 characters"
     ]
 
 

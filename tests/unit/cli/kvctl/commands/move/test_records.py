@@ -40,7 +40,7 @@ def test_export_lines_round_trip(line):
     data = encode(line)
     assert data.endswith(b"\n")
     assert data.count(b"\n") == 1
-    assert decode(data) == line
+    assert decode(data.decode()) == line
 
 
 def test_export_format_matches_the_documentation():
@@ -78,7 +78,10 @@ HEADER = {
 BAD = {
     "JSON": (b"{", "one JSON object"),
     "no object": (b"[]", "one JSON object"),
-    "no UTF-8": (b'{"key":"/\xff"}', "UTF-8"),
+    "huge list": (
+        b'{"key":"/a","value":"","x":[' + b"{}," * 5000 + b"{}]}",
+        "one JSON",
+    ),
     "too deep": (b"[" * 100_000, "one JSON object"),
     "other format": ({**HEADER, "format": "x"}, '"format":"kvd-export"'),
     "other version": ({**HEADER, "version": 3}, '"version":1'),
@@ -118,18 +121,23 @@ def test_malformed_line_error_says_what_was_expected(name):
     line, expected = BAD[name]
     data = line if isinstance(line, bytes) else json.dumps(line).encode()
     with pytest.raises(MalformedLine, match=r"expected|must") as raised:
-        decode(data)
+        decode(data.decode())
     assert expected in str(raised.value)
 
 
+def test_long_value_with_escapes_and_brackets_is_decoded():
+    record = Record(b"/a", b'[{"a\\":\n1},' * 50_000)
+    assert decode(encode(record).decode()) == record
+
+
 def test_unknown_fields_are_ignored():
-    assert decode(b'{"key":"/a","value":"b","owner":"c"}') == Record(b"/a", b"b")
+    assert decode('{"key":"/a","value":"b","owner":"c"}') == Record(b"/a", b"b")
 
 
 def test_v3_lines_round_trip():
     header = Header(prefix="/a", index=7, api="3")
     for line in (header, Record(b"/a\xff", b"\xff", 42, 5), Record(b"no slash//", b"")):
-        assert decode(encode(line, "3"), "3") == line
+        assert decode(encode(line, "3").decode(), "3") == line
 
 
 @pytest.mark.parametrize(
@@ -144,7 +152,7 @@ def test_v3_lines_round_trip():
 )
 def test_invalid_v3_record_is_rejected(fields):
     with pytest.raises(MalformedLine):
-        decode(f"{{{fields}}}".encode(), "3")
+        decode(f"{{{fields}}}", "3")
 
 
 def test_invalid_utf8_is_replaced_byte_by_byte_as_the_v2_server_does():
