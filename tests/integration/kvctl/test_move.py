@@ -132,7 +132,7 @@ def test_move_between_etcd_and_kvd_works_under_writes_while_leaders_are_killed(
         fill(old[0], KEYS)
         for source, target in ((old, new), (new, old)):
             writer = Writer(source)
-            flags = ["--delete-others"] if source is new else []
+            flags = ["--delete-others"] if source is new else ["--no-hidden"]
             with moving(tmp_path, urls(source), urls(target), *flags) as (process, log):
                 until(lambda log=log: "press Enter" in log(), log)
                 kill_and_start_the_leader(old, writer)
@@ -212,7 +212,7 @@ def test_move_between_tls_clusters_with_auth_keeps_the_passwords_of_restored_use
         passwd = ("user", "passwd", "root", "--interactive=false")
         etcdctl(new, "--user=root:old", *passwd, typed="new\n")
         for source, target in ((old, new), (new, old)):
-            flags = ["--delete-others", "--when-equal", "--quiet=3s"]
+            flags = ["--delete-others", "--when-equal", "--quiet=3s", "--no-hidden"]
             for end, (_, ca, user) in (("from", sides[source]), ("to", sides[target])):
                 flags += [f"--{end}-cacert={ca}", f"--{end}-user={user}"]
             ends = sides[source][0], sides[target][0]
@@ -255,3 +255,25 @@ def test_failed_login_names_the_flag_of_the_cluster_that_rejected_it(make_cluste
         flags = f"--{side}={closed.url}", f"--{other_side}={other.url}"
         done = run(*KVCTL, "move", *flags, f"--{side}-user=root:wrong")
         assert re.findall(r"--[\w-]*user", done.stderr) == [f"--{side}-user"]
+
+
+@pytest.mark.parametrize("release", ["3.4", "3.5"])
+def test_keys_of_a_protected_etcd_do_not_move_to_an_open_cluster(
+    etcdctl_installed, newer_etcd, make_cluster, tmp_path, release
+):
+    (old,) = etcd_cluster(tmp_path / "old", 1, newer_etcd if release == "3.5" else None)
+    old.options["bcrypt-cost"] = 4
+    (new,) = make_cluster(1)
+    try:
+        start_all([old])
+        for words in ("put secret 1", "user add root:old", "auth enable"):
+            etcdctl(old, *words.split())
+        move = [*KVCTL, "move", f"--from={old.url}", "--from-user=root:old"]
+        move += [f"--to={new.url}", "--when-equal", "--quiet=0s"]
+        done = run(*move)
+        assert (done.returncode, stored_keys(new)) == (1, {}), done.stderr
+        assert "--allow-open-target" in done.stderr
+        assert run(*move, "--allow-open-target").returncode == 0
+        assert call_v3(new, "kv/range", key="c2VjcmV0")["count"] == "1"
+    finally:
+        kill_all([old])

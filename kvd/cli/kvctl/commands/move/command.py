@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
-from http import HTTPStatus
 from threading import Thread
 from typing import TYPE_CHECKING, Final
 
@@ -14,14 +13,17 @@ from kvd.cli.kvctl.apis.endpoints import (
     configured_endpoints,
 )
 from kvd.cli.kvctl.commands.move.accounts import copy_v2_accounts, copy_v3_accounts
-from kvd.cli.kvctl.commands.move.backlog import Store
 from kvd.cli.kvctl.commands.move.clients import LIMITS, ClusterClients, make_clients
 from kvd.cli.kvctl.commands.move.extra_access import warn_of_extra_access
 from kvd.cli.kvctl.commands.move.migration import Migration
 from kvd.cli.kvctl.commands.move.migrator import StoreMigrator
+from kvd.cli.kvctl.commands.move.protection import (
+    read_protection,
+    require_equal_protection,
+)
 from kvd.cli.kvctl.commands.move.records import MARKER
-from kvd.cli.kvctl.commands.move.v2_store import V2AsV3Store, V2Store, normalize_prefix
-from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
+from kvd.cli.kvctl.commands.move.selection import StorePair, select_stores
+from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror
 from kvd.cli.kvctl.connection.library import (
     background_reactor,
     library_error,
@@ -36,7 +38,6 @@ from kvd.client import (
     ClientError,
     NoResponse,
     OutcomeUnknown,
-    RequestRejected,
 )
 
 if TYPE_CHECKING:
@@ -164,8 +165,14 @@ async def _run_migration(
         await check_reachable(flag, clients)
     leases = LeaseMirror(source, target)
     stores = await select_stores(context, source, target, leases)
+    if source is not target and not context.is_set("allow-open-target"):
+        await _check_protection(context, source, target, stores)
+    allows_lower = context.is_set("allow-lower-revision")
     move = Migration(
-        [StoreMigrator(*pair, reactor) for pairs in stores.values() for pair in pairs],
+        [
+            StoreMigrator(*pair, reactor, allows_lower_revision=allows_lower)
+            for pair in stores.values()
+        ],
         leases,
         reactor,
         source.report,
@@ -207,64 +214,18 @@ async def check_reachable(flag: str, clients: ClusterClients) -> None:
         return
 
 
-async def select_stores(
+async def _check_protection(
     context: Context,
     source: ClusterClients,
     target: ClusterClients,
-    leases: LeaseMirror,
-) -> dict[str, list[tuple[Store, Store]]]:
-    """
-    Return the (source, target) pairs of stores to migrate, by API version.
-
-    :raises CommandError: if a cluster does not serve a selected API, or the
-        ``--v2-to-v3`` key is not a directory.
-    """
-    if top := context.string_flag("v2-to-v3"):
-        top = normalize_prefix(top)
-        if not (await source.send(source.v2.get, top)).node.dir:
-            raise CommandError(f"move: --v2-to-v3: {top} is not a directory")
-        keys = V3Store(target, leases, top.rstrip("/").encode() + b"/")
-        return {"2": [(V2AsV3Store(source, top), keys)]}
-    tops = ("/", *map(normalize_prefix, context.repeated_flag("hidden")))
-    wanted: dict[str, list[tuple[Store, Store]]] = {
-        "3": [(V3Store(source, leases), V3Store(target, leases))],
-        "2": [(V2Store(source, top), V2Store(target, top)) for top in tops],
-    }
-    if only := context.string_flag("only"):
-        wanted = {only: wanted[only]}
-    elif not context.repeated_flag("hidden") and (
-        why := await _reason_to_skip_v2(source, target)
-    ):
-        source.report(f"migrating only the v3 API, because {why}")
-        del wanted["2"]
-    for api, pairs in wanted.items():
-        for clients, store in zip((source, target), pairs[0], strict=True):
-            if not await _is_api_served(store):
-                problem = f"move: the {clients.name} does not serve the v{api} API"
-                other = "2" if api == "3" else "3"
-                raise CommandError(f"{problem}; use --only {other} to skip it")
-    return wanted
-
-
-async def _reason_to_skip_v2(source: ClusterClients, target: ClusterClients) -> str:
-    """Return why the v2 keys need no migration, or "" if they must be migrated."""
-    if not await _is_api_served(V2Store(source)):
-        return "the source does not serve the v2 API"
-    if await _is_api_served(V2Store(target)):
-        return ""
-    if (await source.send(source.v2.get, "/", quorum=True)).node.nodes:
-        return ""
-    return "the target does not serve the v2 API and the source has no v2 keys"
-
-
-async def _is_api_served(store: Store) -> bool:
-    try:
-        await store.read_migration_marker()
-    except RequestRejected as rejection:
-        if rejection.status != HTTPStatus.NOT_FOUND:
-            raise
-        return False
-    return True
+    stores: Mapping[str, StorePair],
+) -> None:
+    has_certificate = bool(context.string_flag("from-cert"))
+    before = await read_protection(source, uses_certificate=has_certificate)
+    has_certificate = bool(context.string_flag("to-cert"))
+    after = await read_protection(target, uses_certificate=has_certificate)
+    has_keys = {api: await pair.source.has_keys() for api, pair in stores.items()}
+    await require_equal_protection(before, after, target, has_keys)
 
 
 def _call_on_enter_key(
@@ -308,8 +269,6 @@ def _print_report(context: Context, move: Migration, target: ClusterClients) -> 
         return EXIT_DIFFERENT
     for line in move.warnings:
         context.warn(f"kvctl: warning: {line}")
-    if any(mover.source.display_name == "v2" for mover in move.migrators):
-        context.warn("kvctl: hidden v2 keys are included only if named with --hidden")
     context.print_lines(
         f"{move.summary}; the switchover took {move.read_only_seconds:.1f} s"
     )

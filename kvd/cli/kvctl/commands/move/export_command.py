@@ -16,6 +16,7 @@ from kvd.cli.kvctl.apis.other_api import warn_about_unexported_keys
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.commands.move.clients import ClusterClients
 from kvd.cli.kvctl.commands.move.file_transfer import connect_end
+from kvd.cli.kvctl.commands.move.hidden_keys import why_unlisted
 from kvd.cli.kvctl.commands.move.records import EndMarker, Header, Record, encode
 from kvd.cli.kvctl.commands.move.v2_store import V2Store, normalize_prefix
 from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
@@ -46,9 +47,14 @@ def run(context: Context) -> None:
     end = connect_end(context, context.duration_flag("wait") if is_v2 else 0)
     try:
         header, records = end.run(
-            read_v2(end.clients, prefix, piecewise=context.is_set("piecewise"))
+            read_v2(
+                end.clients,
+                prefix,
+                piecewise=context.is_set("piecewise"),
+                with_hidden=not context.is_set("no-hidden"),
+            )
             if is_v2
-            else read_v3(end.clients, prefix)
+            else read_v3(end.clients, prefix, context.int_flag("rev"))
         )
     except CommandError as failure:
         if is_v2 and isinstance(failure.__cause__, BadResponse):
@@ -69,6 +75,8 @@ def run(context: Context) -> None:
         f"kvctl: exported {count} records under {header.prefix or 'the root'} at "
         f"index {header.index}"
     )
+    if context.output == "json" and context.args[0] != "-":
+        context.print_json({"records": count, "lossy": lossy, "index": header.index})
     if lossy:
         context.warn(
             f"kvctl: {lossy} records are marked as lossy: they contain U+FFFD, which "
@@ -78,10 +86,25 @@ def run(context: Context) -> None:
 
 
 async def read_v2(
-    clients: ClusterClients, prefix: str, *, piecewise: bool = False
+    clients: ClusterClients,
+    prefix: str,
+    *,
+    piecewise: bool = False,
+    with_hidden: bool = True,
 ) -> tuple[Header, AsyncIterator[Record]]:
-    """Start to read a v2 tree, without the directories that their contents imply."""
-    index, records = await V2Store(clients, prefix).snapshot(piecewise=piecewise)
+    """
+    Start to read a v2 tree, without the directories that their contents imply.
+
+    :raises CommandError: if hidden keys are wanted, but cannot be listed.
+    """
+    reason = await why_unlisted(clients) if with_hidden else ""
+    store = V2Store(clients, prefix, lists_hidden=with_hidden and not reason)
+    if reason and (await clients.send(clients.v2.get, prefix)).node.dir:
+        raise CommandError(
+            f"{prefix} may have hidden keys, whose names start with _, but {reason}",
+            hint="pass --no-hidden to export the other keys",
+        )
+    index, records = await store.snapshot(piecewise=piecewise)
 
     async def without_implied_directories() -> AsyncIterator[Record]:
         directory = None
@@ -100,11 +123,15 @@ async def read_v2(
 
 
 async def read_v3(
-    clients: ClusterClients, prefix: str
+    clients: ClusterClients, prefix: str, revision: int = 0
 ) -> tuple[Header, AsyncIterator[Record]]:
-    """Start to read v3 keys at one revision, with the remaining TTL of each lease."""
+    """
+    Start to read v3 keys at one revision, with the remaining TTL of each lease.
+
+    :param revision: 0 for the latest.
+    """
     store = V3Store(clients, LeaseMirror(clients, clients), as_bytes(prefix))
-    revision, records = await store.snapshot()
+    revision, records = await store.snapshot(revision)
 
     async def with_ttls() -> AsyncIterator[Record]:
         ttls: dict[int, int] = {}
@@ -150,7 +177,7 @@ def _open_output(context: Context, path: str) -> Iterator[Write]:
     :raises CommandError: if the output cannot be written.
     """
     if path == "-":
-        yield lambda data: context.streams.out.write(data.decode("utf-8"))
+        yield lambda data: context.print_text(data.decode().removesuffix("\n"))
         return
     try:
         if os.path.exists(path) and not os.path.isfile(path):

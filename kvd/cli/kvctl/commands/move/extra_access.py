@@ -72,16 +72,21 @@ async def restrict_guest(source: ClusterClients, target: ClusterClients) -> None
     """
     Give the target a v2 role ``guest`` that allows no more than the source does.
 
-    The role is created even if the source has none, because enabling authentication
-    creates a missing one with full access. An existing role never gains access.
+    The role is created even if the source has none, because enabling authentication on
+    etcd creates a missing one with full access. An existing role never gains access.
     """
     if not await source.send(source.v2.auth.enabled):
         return  # Anonymous clients may do everything on the source.
-    auth, allowed = target.v2.auth, await _read_guest(source)
+    auth, allowed = target.v2.auth, await read_guest(source)
     await create_if_absent(
         target.send(auth.create_role, _GUEST, allowed.read, allowed.write)
     )
-    current = await _read_guest(target)
+    current = await read_guest(target)
+    if not _v2_access(current).covers(_v2_access(allowed)):
+        target.report(
+            "the v2 role guest lacks access on the target that it has on the source; "
+            "grant that access if anonymous clients need it"
+        )
     if _v2_access(allowed).covers(_v2_access(current)):
         return
     read = _intersect_patterns(allowed.read, current.read)
@@ -112,7 +117,7 @@ def _patterns_within(patterns: Sequence[str], limits: Sequence[str]) -> Iterator
             yield pattern
 
 
-async def _read_guest(cluster: ClusterClients) -> Role:
+async def read_guest(cluster: ClusterClients) -> Role:
     """Return the role ``guest``. A missing role has no permissions."""
     roles = await cluster.send(cluster.v2.auth.roles)
     return next((role for role in roles if role.name == _GUEST), Role(_GUEST, (), ()))
@@ -137,11 +142,6 @@ async def warn_of_extra_access(
                 await restrict_guest(source, target)
             for line in _describe_extra_access(await read(source), await read(target)):
                 target.report(f"warning: v{api} {line}")
-            if api == "2" and await _opens_v2_to_guests(source, target):
-                target.report(
-                    "warning: v2 authentication is disabled on the target, so the role "
-                    "guest does not restrict anonymous clients there"
-                )
         except ClientError as problem:
             target.report(
                 f"warning: cannot compare the v{api} users and roles, so review those "
@@ -161,11 +161,6 @@ def _describe_extra_access(source: _Accounts, target: _Accounts) -> Iterator[str
                 f"{account} has access on the target that it lacks on the source; "
                 "revoke that access unless it is needed"
             )
-
-
-async def _opens_v2_to_guests(source: ClusterClients, target: ClusterClients) -> bool:
-    was_protected = await source.send(source.v2.auth.enabled)
-    return was_protected and not await target.send(target.v2.auth.enabled)
 
 
 async def _read_v2_accounts(cluster: ClusterClients) -> _Accounts:

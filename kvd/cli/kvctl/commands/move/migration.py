@@ -16,10 +16,9 @@ from twisted.internet.task import deferLater
 
 from kvd.base.completion import gather
 from kvd.base.timers import Timers
-from kvd.cli.kvctl.commands.move.backlog import Store
 from kvd.cli.kvctl.commands.move.clients import Reporter
 from kvd.cli.kvctl.commands.move.migrator import (
-    PADDING_MAX,
+    LOWER_REVISION_HARM,
     REVISION_MARGIN,
     StoreMigrator,
 )
@@ -65,8 +64,10 @@ class Migration:
 
         :param delete_others: True if the target's existing keys may be deleted or
             overwritten.
-        :raises CommandError: if the target has keys that this migration did not write.
+        :raises CommandError: if the target has keys that this migration did not write,
+            or its revision cannot be raised above the source's.
         """
+        unmarked = []
         for migrator in self.migrators:
             _, marker = await migrator.source.read_migration_marker()
             if marker:
@@ -75,13 +76,15 @@ class Migration:
                     "check that --from and --to are not swapped"
                 )
             _, mark = await migrator.target.read_migration_marker()
+            if not mark:
+                unmarked.append(migrator.target)
             is_copy = mark == await migrator.source.cluster_id()
             # Even when resuming, do not overwrite the target if the source is empty.
             # The source may have lost its keys, leaving the target as the only copy.
             may_proceed = delete_others or (
-                is_copy and await _has_keys(migrator.source)
+                is_copy and await migrator.source.has_keys()
             )
-            if not may_proceed and await _has_keys(migrator.target):
+            if not may_proceed and await migrator.target.has_keys():
                 raise CommandError(
                     "move: the target already has keys "
                     f"({migrator.target.display_name}), so nothing was written; "
@@ -98,8 +101,15 @@ class Migration:
             if marker:
                 await migrator.target.write_migration_marker("")
                 raise CommandError("move: --from and --to are the same cluster")
-        for migrator in self.migrators:
-            await migrator.detect_import_support()
+        try:
+            for migrator in self.migrators:
+                await migrator.detect_import_support()
+                await migrator.check_revision_gap()
+        except CommandError:
+            # A marker would let the next run overwrite the target unasked.
+            for store in unmarked:
+                await store.write_migration_marker("")
+            raise
 
     async def run(self) -> None:
         """
@@ -136,18 +146,11 @@ class Migration:
         Migrate all stores until the source has had no writes for ``quiet_seconds``.
         """
         moving = self.migrators
-        hidden = [migrator for migrator in moving[1:] if migrator.source.is_subtree]
-        # Hidden v2 subtrees (names that start with "_") need no check for new writes,
-        # because any write to them also advances the index that is checked at the v2
-        # root.
-        watched = [migrator for migrator in moving if migrator not in hidden]
         while moving:
-            # Migrate the hidden v2 keys again, because they are deleted from the target
-            # whenever the migration recreates their parent directory.
-            for migrators in (moving, hidden):
-                await gather(it.run() for it in migrators)
+            await gather(it.run() for it in moving)
             since = max(
-                self._switched_seconds or 0, *(e.compared_seconds for e in watched)
+                self._switched_seconds or 0,
+                *(migrator.compared_seconds for migrator in self.migrators),
             )
             left = since + self._quiet_seconds - self._clock.seconds()
             await deferLater(self._clock, max(0.0, left))
@@ -157,7 +160,7 @@ class Migration:
                 # lease that expires later advances the source's revision by one, so add
                 # their number to the safety margin.
                 expiring = sum(it.full_comparison.expiring for it in self.migrators)
-                for migrator in watched:
+                for migrator in self.migrators:
                     margin = REVISION_MARGIN + self._leases.count + expiring
                     await migrator.raise_revision_above_source(margin)
             await self._leases.renew_due_leases()
@@ -166,7 +169,9 @@ class Migration:
             # the other stores were finishing, or of all stores if a lease expired only
             # on the target.
             moving = [
-                e for e in watched if has_lost or not await e.is_source_unchanged()
+                migrator
+                for migrator in self.migrators
+                if has_lost or not await migrator.is_source_unchanged()
             ]
 
     async def _copy_leases(self) -> None:
@@ -211,10 +216,9 @@ class Migration:
                 )
             if not migrator.is_ahead:
                 lines.append(
-                    f"{api}: the target's {noun} stays LOWER than the source's, "
-                    f"because raising it would take more than {PADDING_MAX} writes. "
-                    "Fencing tokens will decrease, and resumed watches will miss "
-                    "events. Restart all clients and reset all stored fencing tokens"
+                    f"{api}: the target's {noun} stays LOWER than the source's, so "
+                    f"{LOWER_REVISION_HARM}. Restart all clients and reset all stored "
+                    "fencing tokens"
                 )
             if not migrator.is_ahead and api == "v2":
                 lines.append(
@@ -258,7 +262,3 @@ class Migration:
         if is_due and status != self._last_status:
             self._last_status, self._reported_seconds = status, now
             self._report(status)
-
-
-async def _has_keys(store: Store) -> bool:
-    return bool(await store.count()) or await anext(store.records(), None) is not None

@@ -57,6 +57,9 @@ _OUT_OF_ORDER: Final = "created or modified out of order"
 _DENIED: Final = (AuthenticationFailed, PermissionDenied, Unauthorized)
 PADDING_MAX: Final = 100_000
 """Maximum number of dummy writes that are used to raise the target's revision."""
+LOWER_REVISION_HARM: Final = (
+    "fencing tokens will decrease, and resumed watches will miss events"
+)
 REVISION_MARGIN: Final = 100
 """
 How far the target's revision is raised above the source's, as a safety margin.
@@ -106,6 +109,8 @@ class StoreMigrator:
     :ivar small_store_keys: number of keys that can be compared in about a second. It
         also limits how many written keys are tracked.
     :ivar tracked_bytes_max: maximum total size of the tracked keys.
+    :ivar allows_lower_revision: True to continue if the target's revision cannot be
+        raised above the source's.
     :ivar imports: True if the target stores keys with the source's revisions. Otherwise
         they are written in the source's order (``docs/design/v3-store.rst``).
     :ivar is_ahead: False if the target's revision has to stay below the source's.
@@ -119,6 +124,7 @@ class StoreMigrator:
     _clock: IReactorTime
     small_store_keys: int = SMALL_STORE_KEYS
     tracked_bytes_max: int = TRACKED_BYTES_MAX
+    allows_lower_revision: bool = attrs.field(default=False, kw_only=True)
     imports: bool = attrs.field(default=False, init=False)
     is_ahead: bool = attrs.field(default=True, init=False)
     comparison: ComparisonReport = attrs.field(
@@ -181,6 +187,17 @@ class StoreMigrator:
             position = await self._read_source_revision()
             self.imports = await self.target.import_migration_marker(mark, position + 1)
 
+    async def check_revision_gap(self) -> None:
+        """
+        Fail before any key is copied if the target's revision will not be raised.
+
+        :raises CommandError: in that case, unless a lower revision is allowed.
+        """
+        goal = await self._read_source_revision()
+        position, _ = await self.target.read_migration_marker()
+        if goal + self.target.history_length - position > PADDING_MAX:
+            await self._raise_revision(goal)  # This makes no dummy writes.
+
     async def raise_revision_above_source(self, margin: int) -> None:
         """
         Raise the target's revision above the source's, and discard its history.
@@ -201,24 +218,38 @@ class StoreMigrator:
         """
         Raise the target cluster's revision to at least ``goal``.
 
+        :raises CommandError: if that is impossible, unless a lower revision is allowed.
+        """
+        self.is_ahead = await self._try_to_raise_revision(goal)
+        if not (self.is_ahead or self.allows_lower_revision):
+            raise CommandError(
+                f"move: the target's revision ({self.target.display_name}) cannot be "
+                f"raised to {goal}, because that takes more than {PADDING_MAX} writes. "
+                f"With a lower one, {LOWER_REVISION_HARM}",
+                hint="for v3 keys, create the target from a snapshot of the source and "
+                "pass --delete-others; or accept this with --allow-lower-revision",
+            )
+
+    async def _try_to_raise_revision(self, goal: int) -> bool:
+        """
         Use kvd's import API if the target has it. Otherwise make dummy writes, enough
         of them to also push older events out of the v2 event history.
         """
         mark = await self.source.cluster_id()
         if self.imports:
-            self.is_ahead = await self.target.import_migration_marker(mark, goal)
-            return
+            return await self.target.import_migration_marker(mark, goal)
         progress = partial(self._set_progress_step, "raising the revision")
         padded = goal + self.target.history_length
-        self.is_ahead = await advance_revision_with_writes(
+        is_raised = await advance_revision_with_writes(
             self.target, padded, mark, progress
         )
         self._slow_step = None
-        if self.is_within_one_cluster and not self.is_ahead:
+        if self.is_within_one_cluster and not is_raised:
             # In a v2-to-v3 migration within one cluster, use kvd's import API only if
             # dummy writes would take too long, because an import cancels all of the
             # cluster's watchers.
-            self.is_ahead = await self.target.import_migration_marker(mark, goal)
+            return await self.target.import_migration_marker(mark, goal)
+        return is_raised
 
     def _set_progress_step(self, name: str, done: int, total: int) -> None:
         text = f"{self.source.display_name}: {name}, {done} of {total} writes"

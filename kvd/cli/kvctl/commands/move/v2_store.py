@@ -15,6 +15,7 @@ from kvd.cli.kvctl.commands.move.clients import (
     run_concurrently,
     try_import,
 )
+from kvd.cli.kvctl.commands.move.hidden_keys import HiddenNames
 from kvd.cli.kvctl.commands.move.records import (
     MARKER,
     REPLACEMENT,
@@ -47,10 +48,12 @@ _Write: TypeAlias = Callable[..., Awaitable[Response]]
 @attrs.define(eq=False)
 class V2Store:
     """
-    A v2 key or directory, with all of its descendants except hidden keys.
+    A v2 key or directory, with all of its descendants.
 
     :cvar history_length: number of events that a server keeps by default.
     :param top: the root, or another key. A trailing slash affects only permissions.
+    :param hidden: the hidden keys to read by name, unless they are listed.
+    :ivar lists_hidden: True to let the cluster list its hidden keys.
     :ivar size: number of keys that the current scan has found so far.
     """
 
@@ -59,6 +62,8 @@ class V2Store:
 
     _clients: ClusterClients
     _top: str = "/"
+    _hidden: HiddenNames = attrs.field(factory=HiddenNames)
+    lists_hidden: bool = attrs.field(default=False, kw_only=True)
     size: int = attrs.field(default=0, init=False)
 
     @property
@@ -119,6 +124,11 @@ class V2Store:
     async def count(self) -> int:
         return 0
 
+    async def has_keys(self) -> bool:
+        """Return whether the top directory has any content."""
+        found = await self._get(self._top, is_recursive=False)
+        return bool(await self._children(found.node, is_loaded=False))
+
     def records(self, _: KeyFilter = None) -> AsyncIterator[Record]:
         """Yield the tree's records, in as few requests as the size limit allows."""
         return self._walk(Node(self._top, dir=True), is_loaded=False, piecewise=False)
@@ -131,9 +141,7 @@ class V2Store:
             time when the iteration reaches it.
         :raises KeyNotFound: if the top key does not exist.
         """
-        found = await self._clients.send(
-            self._clients.v2.get, self._top, quorum=True, recursive=not piecewise
-        )
+        found = await self._get(self._top, is_recursive=not piecewise)
         records = self._walk(found.node, is_loaded=not piecewise, piecewise=piecewise)
         return found.etcd_index, records
 
@@ -170,8 +178,32 @@ class V2Store:
                 continue
             if node.key != "/":
                 yield attrs.evolve(_node_to_record(node), ttl=ttl)
-            children = sorted(node.nodes, key=_key_bytes, reverse=True)
-            stack.extend((child, is_recursive, read) for child in children)
+            if node.dir:
+                children = await self._children(node, is_loaded=is_recursive)
+                stack.extend((*child, read) for child in reversed(children))
+
+    async def _children(
+        self, directory: Node, *, is_loaded: bool
+    ) -> list[tuple[Node, bool]]:
+        """Return the sorted children, each with whether its descendants are loaded."""
+        found = [(node, is_loaded) for node in directory.nodes if node.key != _MARKER]
+
+        async def look_up(key: str) -> None:
+            if child := await self._read(key, is_recursive=True):
+                found.append(child)
+
+        if self.lists_hidden:
+            for node, _ in found:
+                self._hidden.add(node.key)
+        elif names := self._hidden.in_directory(directory.key):
+            await run_concurrently(names, look_up)
+        return sorted(found, key=lambda child: _key_bytes(child[0]))
+
+    async def _get(self, key: Text, *, is_recursive: bool) -> Response:
+        send, client = self._clients.send, self._clients.v2
+        if self.lists_hidden:
+            return await send(client.export_node, key, recursive=is_recursive)
+        return await send(client.get, key, quorum=True, recursive=is_recursive)
 
     async def _read(self, key: Text, *, is_recursive: bool) -> tuple[Node, bool] | None:
         """
@@ -180,11 +212,8 @@ class V2Store:
         Return the node and whether the read was recursive, or None if the key does not
         exist.
         """
-        get = self._clients.v2.get
         try:
-            found = await self._clients.send(
-                get, key, quorum=True, recursive=is_recursive
-            )
+            found = await self._get(key, is_recursive=is_recursive)
         except KeyNotFound:
             return None
         # The response is too large for the client, so read one level at a time.

@@ -209,6 +209,10 @@ class V3Store:
         found = await self._clients.send(self._clients.v3.range, keys, limit=1)
         return found.count - (bool(mark) and not self._first)
 
+    async def has_keys(self) -> bool:
+        """Return whether any key other than the migration's marker has the prefix."""
+        return bool(await self.count())
+
     async def records(self, only: KeyFilter = None) -> AsyncIterator[Record]:
         """
         Yield all keys under the prefix, page by page, or only the keys in ``only``.
@@ -227,10 +231,14 @@ class V3Store:
         async for record in self._scan(revision=0):
             yield record
 
-    async def snapshot(self) -> tuple[int, AsyncIterator[Record]]:
-        """Return the current revision, and the records at that revision."""
+    async def snapshot(self, revision: int = 0) -> tuple[int, AsyncIterator[Record]]:
+        """Return a revision, by default the current one, and the records at it."""
         found = await self._clients.send(
-            self._clients.v3.range, prefix(self._first), limit=1, keys_only=True
+            self._clients.v3.range,
+            prefix(self._first),
+            limit=1,
+            keys_only=True,
+            revision=revision,
         )
         return found.revision, self._scan(found.revision)
 

@@ -94,7 +94,9 @@ def test_move_gives_guests_no_more_access_than_the_source_did(
     for request in (anonymous.get("/secret"), anonymous.set("/secret", "1")):
         with pytest.raises(Unauthorized):
             target.result_of(request)
-    if public:
+    if public and (is_enabled_first or changes_during_move):
+        assert any("guest lacks access" in message for message in clusters.messages)
+    elif public:
         target.result_of(anonymous.set("/public/key", "1"))
     assert not any("delete it" in message for message in clusters.messages)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.defer import fail
 
-from kvd.cli.kvctl.commands.move.command import select_stores
+from kvd.cli.kvctl.commands.move.selection import select_stores
 from kvd.cli.kvctl.errors import CommandError
 from kvd.client import RequestRejected
 from tests.unit.cli.kvctl.fake_transport import make_context

@@ -14,12 +14,13 @@ from kvd.cli.kvctl.errors import CommandError
 from kvd.client import Limits
 from kvd.client.v3 import Put
 from tests.support.fsyncs import not_durable, record_fsyncs
+from tests.unit.cli.kvctl.commands.move.files import enable_v3_auth, store_old_bytes
 
 
 @pytest.fixture
 def tree(transfers):
     transfers.put("/a/b", "1")
-    transfers.put("/c", b"\xff")
+    store_old_bytes(transfers.member, b"/c", b"\xff")
     return transfers
 
 
@@ -31,10 +32,10 @@ def keys(result):
     return [record["key"] for record in records(result)]
 
 
-def test_tree_is_read_in_one_quorum_request(tree):
+def test_tree_is_read_in_one_request(tree):
     result = tree.run("export -")
-    (request,) = tree.sent
-    assert "recursive=true" in request.target and "quorum=true" in request.target
+    _, request = tree.sent  # The first one detects whether hidden keys can be listed.
+    assert request.target == "/v2/export/?recursive=true"
     assert (result.status, keys(result)) == (0, ["/a/b", "/c"])
     assert result.err.startswith("kvctl: exported 2 records under / at index ")
     assert "1 records are marked as lossy" in result.err
@@ -42,11 +43,43 @@ def test_tree_is_read_in_one_quorum_request(tree):
 
 @pytest.mark.parametrize("flags", ["", "--piecewise"])
 def test_prefix_with_a_slash_reads_only_paths_that_a_wildcard_grants(tree, flags):
-    result = tree.run(f"export - --prefix /a/ {flags}")
+    result = tree.run(f"export - --no-hidden --prefix /a/ {flags}")
     assert {request.target.partition("?")[0] for request in tree.sent} == {
         "/v2/keys/a/"
     }
     assert result.out == tree.run(f"export - --prefix /a {flags}").out
+
+
+@pytest.mark.parametrize("flags", ["", "--piecewise"])
+def test_hidden_keys_are_exported_unless_they_are_declined(tree, flags):
+    tree.put("/a/_b/_c", "1")
+    tree.put("/_kvctl-move", "the marker of a migration")
+    assert keys(tree.run(f"export - {flags}")) == ["/a/_b/_c", "/a/b", "/c"]
+    assert keys(tree.run(f"export - --no-hidden {flags}")) == ["/a/b", "/c"]
+
+
+def test_directory_is_not_exported_if_its_hidden_keys_cannot_be_listed(tree):
+    enable_v3_auth(tree.member, ann="/")
+    tree.auth = ("ann", "pw")
+    result = tree.run("export - --prefix /a")
+    assert (result.status, result.out) == (1, "")
+    assert "root role" in result.err and "--no-hidden" in result.hint
+    assert keys(tree.run("export - --prefix /a --no-hidden")) == ["/a/b"]
+    assert keys(tree.run("export - --prefix /c")) == ["/c"]
+
+
+def test_v3_export_reads_an_earlier_revision(transfers):
+    revision = transfers.put_v3({"/a/1": "old"})
+    transfers.put_v3({"/a/1": "new", "/a/2": "new"})
+    result = transfers.run(f"--api 3 export - --rev {revision}")
+    assert [record["value"] for record in records(result)] == ["old"]
+    assert f'"index":{revision},' in result.out
+    assert "future" in transfers.run("--api 3 export - --rev 99").err
+
+
+def test_export_to_a_file_prints_its_totals_as_json(tree, tmp_path):
+    found = json.loads(tree.run(f"-o json export {tmp_path / 'x'}").out)
+    assert found == {"records": 2, "lossy": 1, "index": tree.member.etcd_index}
 
 
 def test_export_warns_about_keys_of_the_other_api(tree):
@@ -80,7 +113,7 @@ def test_piecewise_export_tolerates_a_deleted_or_replaced_directory(tree):
         await tree.v2.set("/d", "now")
 
     def on_request(request):
-        if request.target.startswith("/v2/keys/a"):
+        if request.target.startswith("/v2/export/a"):
             tree.member.delay_next(1, method="GET")
             Deferred.fromCoroutine(change())
 
@@ -88,11 +121,11 @@ def test_piecewise_export_tolerates_a_deleted_or_replaced_directory(tree):
     result = tree.run("export - --piecewise")
     assert keys(result) == ["/c", "/d"]
     assert '"consistency":"directory"' in result.out
-    assert not any("recursive" in request.target for request in tree.sent)
+    assert not any("recursive=true" in request.target for request in tree.sent)
 
 
 def test_directory_whose_name_cannot_be_looked_up_is_exported_as_lossy(transfers):
-    transfers.put(b"/a\xff/b", "1")
+    store_old_bytes(transfers.member, b"/a\xff/b", b"1")
     (record,) = records(transfers.run("export - --piecewise"))
     assert (record["key"], record["lossy"]) == ("/a\ufffd", True)
 
@@ -146,7 +179,7 @@ def test_v3_key_whose_lease_ends_during_the_export_is_skipped(transfers):
 def test_failed_export_leaves_old_file_unchanged(tree, tmp_path):
     file = tmp_path / "x"
     file.write_text("old")
-    tree.on_request = lambda _: len(tree.sent) == 2 and tree.member.fail_next(1000)
+    tree.on_request = lambda _: len(tree.sent) == 3 and tree.member.fail_next(1000)
     result = tree.run(f"export --piecewise {file}")
     assert (result.status, "500" in result.err) == (4, True)
     assert file.read_text() == "old"

@@ -62,16 +62,6 @@ def test_wider_v2_guest_role_is_reported(
     assert compare(clusters, "2") == ["role guest"] * is_extra
 
 
-def test_target_without_the_v2_authentication_of_the_source_is_reported(clusters):
-    source = clusters.source
-    source.result_of(source.v2.auth.create_user("root", "sesame"))
-    source.result_of(source.v2.auth.enable())
-    source.side.v2 = source.member.client(auth=("root", "sesame"))
-    compare(clusters, "2")
-    (message,) = clusters.messages
-    assert "guest does not restrict" in message
-
-
 @pytest.mark.parametrize("api", ["2", "3"])
 def test_account_comparison_gives_up_with_a_warning_if_the_source_is_down(
     clusters, api

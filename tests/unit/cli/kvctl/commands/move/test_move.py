@@ -19,6 +19,7 @@ from kvd.client import Limits, RequestRejected
 from kvd.client.v3 import Delete, Put
 from kvd.testing.disk import SimulatedDisk
 from tests.support.sizes import sized
+from tests.unit.cli.kvctl.commands.move.files import store_old_bytes
 from tests.unit.cli.kvctl.commands.move.move_helpers import slow_down_reads
 from tests.unit.cli.kvctl.commands.move.two_clusters import Cluster, TwoClusters
 
@@ -394,12 +395,15 @@ def test_leased_keys_are_copied_again_if_their_lease_is_lost_only_on_the_target(
 def test_writes_outside_the_migrated_prefix_do_not_delay_the_switchover(clusters):
     source = clusters.source
     source.result_of(source.v2.set("/app/a", "1"))
-    move = clusters.move("/app", quiet=2)
+    move = clusters.move(2, quiet=2)
+    (only,), target = move.migrators, clusters.target.side
+    only.source = V2AsV3Store(source.side, "/app")
+    only.target = V3Store(target, LeaseMirror(target, target), b"/app/")
     clusters.finish(clusters.start(move.prepare_target(delete_others=False)))
     results = clusters.start(move.run())
     clusters.until(lambda: source.result_of(source.v2.set("/other", "1")) and results)
     assert move.is_equal
-    assert clusters.target.tree() == {"/app": None, "/app/a": "1"}
+    assert clusters.target.values_by_key() == {"/app/a": "1"}
 
 
 def test_migration_of_a_large_store_is_reported_as_unequal_if_a_write_is_rejected(
@@ -493,7 +497,7 @@ def test_non_utf8_v2_value_makes_the_migration_report_a_difference_on_every_run(
 ):
     """The v2 API returns invalid UTF-8 as U+FFFD."""
     source = clusters.source
-    source.result_of(source.v2.set("/raw", b"\xff"))
+    store_old_bytes(source.member, b"/raw", b"\xff")
     source.result_of(source.v2.set("/a", "1"))
     for _ in range(2):  # the second run needs no --delete-others
         move = clusters.run_migration(clusters.move(2))

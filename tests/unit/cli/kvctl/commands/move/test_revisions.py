@@ -318,12 +318,31 @@ def test_migration_warns_if_the_target_revision_cannot_be_raised_above_the_sourc
 ):
     jump_to_revision(clusters.source, api, RESTORED)
     write_randomly(clusters.source, api, Random(0), 20)
-    move = clusters.run_migration(make_migration(clusters, api, imports))
+    move = make_migration(clusters, api, imports)
+    move.migrators[0].allows_lower_revision = True
+    clusters.run_migration(move)
     assert_preserved(clusters, api, imports, is_ahead=imports)
     assert (position(clusters.target, api) > RESTORED) == imports
     assert any("LOWER" in line for line in move.warnings) != imports
     assert any("LOWER" in line for line in clusters.messages[:-1]) != imports
     assert ("LOWER" in move.summary) != imports
+
+
+@apis
+def test_migration_changes_no_key_if_the_target_revision_cannot_be_raised(
+    clusters, api
+):
+    jump_to_revision(clusters.source, api, RESTORED)
+    write_randomly(clusters.source, api, Random(0), 20)
+    write_randomly(clusters.target, api, Random(1), 20)
+    before = revisions(clusters.target, api)
+    move = make_migration(clusters, api, imports=False)
+    with pytest.raises(CommandError, match="cannot be raised") as raised:
+        clusters.run_migration(move, delete_others=True)
+    assert "--allow-lower-revision" in raised.value.hint
+    assert revisions(clusters.target, api) == before
+    target = move.migrators[0].target
+    assert clusters.target.result_of(target.read_migration_marker())[1] == ""
 
 
 @apis

@@ -6,6 +6,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.cli.kvctl.commands.move.clients import LIMITS, ClusterClients
+from kvd.cli.kvctl.commands.move.hidden_keys import HiddenNames
 from kvd.cli.kvctl.commands.move.migration import Migration
 from kvd.cli.kvctl.commands.move.migrator import StoreMigrator
 from kvd.cli.kvctl.commands.move.v2_store import V2Store
@@ -70,14 +71,13 @@ class TwoClusters:
         results = self.source.side, self.target.side
         source, target = reversed(results) if back else results
         leases = LeaseMirror(source, target)
+        hidden = HiddenNames(api for api in apis if isinstance(api, str))
         stores = {
-            2: (V2Store(source), V2Store(target)),
+            2: (V2Store(source, "/", hidden), V2Store(target, "/", hidden)),
             3: (V3Store(source, leases), V3Store(target, leases)),
         }
-        for top in set(apis) - stores.keys():
-            stores[top] = V2Store(source, top), V2Store(target, top)
         clock = source.v3.clock
-        movers = [StoreMigrator(*stores[api], clock) for api in apis]
+        movers = [StoreMigrator(*stores[api], clock) for api in apis if api in stores]
         return Migration(
             movers, leases, clock, self.messages.append, when_equal, advance, quiet
         )

@@ -1,0 +1,110 @@
+"""Stops a migration that would copy protected keys to a cluster that is open."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from http import HTTPStatus
+
+import attrs
+
+from kvd.cli.kvctl.commands.move.clients import ClusterClients
+from kvd.cli.kvctl.commands.move.extra_access import read_guest
+from kvd.cli.kvctl.commands.move.hidden_keys import NOT_SERVED, why_unlisted
+from kvd.cli.kvctl.errors import CommandError
+from kvd.client import RequestRejected
+from kvd.net.client_core import ErrorKind, error_kind
+
+
+@attrs.frozen
+class Protection:
+    """
+    What keeps anonymous clients away from a cluster's keys.
+
+    :ivar enabled: the API versions whose authentication is enabled.
+    :ivar closes_both: True if the authentication of one API also protects the other.
+    :ivar uses_certificate: True if the user has passed a client certificate for it.
+    """
+
+    enabled: frozenset[str]
+    closes_both: bool
+    uses_certificate: bool
+
+    def covers(self, api: str) -> bool:
+        """Return whether authentication protects the keys of an API."""
+        return api in self.enabled or (self.closes_both and bool(self.enabled))
+
+
+async def read_protection(
+    clients: ClusterClients, *, uses_certificate: bool
+) -> Protection:
+    """Query how a cluster is protected."""
+    states = {"2": await _has_v2_auth(clients), "3": await _has_v3_auth(clients)}
+    enabled = frozenset(api for api, is_enabled in states.items() if is_enabled)
+    # Every server that can list hidden keys also closes both APIs.
+    closes_both = bool(enabled) and await why_unlisted(clients) != NOT_SERVED
+    return Protection(enabled, closes_both, uses_certificate)
+
+
+async def require_equal_protection(
+    before: Protection,
+    after: Protection,
+    target: ClusterClients,
+    has_keys: Mapping[str, bool],
+) -> None:
+    """
+    Check that the target is no more open than the source.
+
+    :param has_keys: whether the source has keys, for each API that is migrated.
+    :raises CommandError: if it is more open.
+    """
+    for api, is_used in has_keys.items():
+        if not before.covers(api) or (after.enabled and not is_used):
+            continue
+        if not after.covers(api):
+            raise _exposure(
+                f"the source's v{api} keys need authentication, but not the target's",
+                f"enable v{api} authentication on the target and pass --to-user",
+            )
+        # The guest of a source with v2 users is copied, and replaces the target's.
+        if api == "2" and api in after.enabled - before.enabled:
+            guest = await read_guest(target)
+            if guest.read or guest.write:
+                raise _exposure(
+                    "the source's v2 keys need authentication, but the target's role "
+                    "guest admits anonymous clients",
+                    "revoke the permissions of that role",
+                )
+    if before.uses_certificate and not (after.uses_certificate or after.enabled):
+        raise _exposure(
+            "the source gets a client certificate, but the target is open to all",
+            "require client certificates on the target and pass --to-cert",
+        )
+
+
+def _exposure(problem: str, remedy: str) -> CommandError:
+    return CommandError(
+        f"move: {problem}, so nothing was written",
+        hint=f"{remedy}, or accept this with --allow-open-target",
+    )
+
+
+async def _has_v2_auth(clients: ClusterClients) -> bool:
+    try:
+        return await clients.send(clients.v2.auth.enabled)
+    except RequestRejected as rejection:
+        return rejection.status != HTTPStatus.NOT_FOUND
+
+
+async def _has_v3_auth(clients: ClusterClients) -> bool:
+    try:
+        return bool((await clients.call("auth/status")).get("enabled"))
+    except RequestRejected as rejection:
+        if rejection.status != HTTPStatus.NOT_FOUND:
+            return True
+    # etcd 3.4 has no status call, but the error of a login tells.
+    try:
+        await clients.call("auth/authenticate", name="", password="")
+    except RequestRejected as rejection:
+        is_disabled = error_kind(rejection.message) is ErrorKind.AUTH_DISABLED
+        return not is_disabled and rejection.status != HTTPStatus.NOT_FOUND
+    return True
