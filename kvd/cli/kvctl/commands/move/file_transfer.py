@@ -1,4 +1,4 @@
-"""Connects ``export`` and ``import`` to the cluster at their other end."""
+"""Connects the commands that read or write files to the cluster at their other end."""
 
 from __future__ import annotations
 
@@ -24,6 +24,8 @@ from kvd.cli.kvctl.errors import (
     BAD_ARGUMENTS,
     BAD_CONNECTION,
     SERVER_ERROR,
+    V3_BAD_ARGUMENTS,
+    CommandError,
     command_error,
 )
 from kvd.client import ClientError
@@ -71,7 +73,7 @@ def connect_end(context: Context, request_seconds: float = 0.0) -> ClusterEnd:
     cluster = _log_in(context) if is_v3 else context.cluster
     # The library would retry a wrong endpoint or certificate until the timeout, and
     # does not recognize a disabled v2 API.
-    target = "/version" if is_v3 else f"/v2/keys/_{MARKER}"
+    target = "/version" if is_v3 else f"/v2/keys/_{MARKER}?quorum=false"
     reached = cluster.send(ClientRequest("GET", target, anonymous=True)).endpoint
     urls = sorted(cluster.endpoints, key=lambda url: url != reached)
     total_seconds = context.duration_flag("total-timeout")
@@ -100,6 +102,16 @@ def connect_end(context: Context, request_seconds: float = 0.0) -> ClusterEnd:
     clients.retry_seconds = total_seconds
     context.closing.callback(lambda: run_coroutine(clients.close()))
     return ClusterEnd(cluster, clients, BAD_ARGUMENTS if is_v3 else SERVER_ERROR)
+
+
+def require_final_slash(prefix: str) -> None:
+    """
+    Reject a prefix such as ``/app``, which would also select ``/app-dev``.
+
+    :raises CommandError: if it does not end with a slash.
+    """
+    if not prefix.endswith("/"):
+        raise CommandError(f"the prefix {prefix!r} must end with /", V3_BAD_ARGUMENTS)
 
 
 def _log_in(context: Context) -> Cluster:

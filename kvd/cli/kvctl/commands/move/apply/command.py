@@ -1,0 +1,108 @@
+"""Checks the arguments of ``kvctl apply``, runs it, and prints the changes."""
+
+from __future__ import annotations
+
+import difflib
+import io
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final
+
+from kvd.base.gocompat.strings import printable
+from kvd.cli.kvctl.apis.gateway import as_bytes
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.commands.move.apply.plan import Action, Applier, Change, Plan
+from kvd.cli.kvctl.commands.move.apply.source import read_source
+from kvd.cli.kvctl.commands.move.file_transfer import connect_end, require_final_slash
+from kvd.cli.kvctl.commands.move.records import encode_bytes_field
+from kvd.cli.kvctl.errors import V3_BAD_ARGUMENTS, CommandError
+
+_DIFF_HEADER_LINES: Final = 2
+
+
+def run(context: Context) -> None:
+    """Apply the source to the prefix, or only show what that would change."""
+    path, prefix = context.args
+    require_final_slash(prefix)
+    prunes, is_dry_run = context.is_set("prune"), context.is_set("dry-run")
+    if prunes and prefix == "/":
+        problem = "--prune needs a longer prefix than /, which other applications share"
+        raise CommandError(problem, V3_BAD_ARGUMENTS)
+    source = read_source(context, path)
+    if source.leased_count:
+        context.warn(f"kvctl: skipping {source.leased_count} keys that have a lease")
+    if prunes and not source.values:
+        raise CommandError(
+            f"nothing was applied, because {path} has no keys, and --prune would "
+            f"delete all of {prefix}",
+            hint="if you mean that, use kvctl del --prefix",
+        )
+    has_guard = context.is_given("if-revision")
+    if_revision = context.int_flag("if-revision") if has_guard else None
+    end = connect_end(context)
+    applier = Applier(end.clients, as_bytes(prefix), source.values, prunes)
+    plan = end.run(applier.run(if_revision, is_dry_run=is_dry_run))
+    if context.output == "json":
+        _print_json(context, plan)
+    else:
+        _print_changes(context, plan)
+    context.warn(f"kvctl: {_summary(plan, is_dry_run=is_dry_run)}")
+
+
+def _print_json(context: Context, plan: Plan) -> None:
+    changes = []
+    for change in plan.changes:
+        fields = encode_bytes_field("key", change.key)
+        for name, value in (("old", change.old), ("new", change.new)):
+            if context.is_set("diff") and value is not None:
+                fields |= encode_bytes_field(name, value)
+        changes.append({"action": change.action.name.lower(), **fields})
+    context.print_json(
+        {
+            "revision": plan.revision,
+            "dry_run": context.is_set("dry-run"),
+            "changes": changes,
+        }
+    )
+
+
+def _print_changes(context: Context, plan: Plan) -> None:
+    for change in plan.changes:
+        # A review reads this from a CI log, where a key must not forge lines either.
+        key = printable(change.key.decode(errors="backslashreplace"))
+        context.print_lines(f"{change.action.value} {key}")
+        if context.is_set("diff"):
+            for line in _diff_lines(change):
+                context.print_text(f"    {line}")
+
+
+def _diff_lines(change: Change) -> Iterator[str]:
+    old, new = change.old or b"", change.new or b""
+    try:
+        before, after = (io.StringIO(it.decode()).readlines() for it in (old, new))
+    except UnicodeDecodeError:
+        yield f"binary value: {len(old)} bytes before, {len(new)} bytes after"
+        return
+    lines = list(difflib.unified_diff(before, after))[_DIFF_HEADER_LINES:]
+    is_ending_changed = change.action is Action.UPDATE and old.endswith(
+        b"\n"
+    ) != new.endswith(b"\n")
+    for line in lines:
+        yield line.removesuffix("\n").replace("\r", "\\r")
+        if is_ending_changed and not line.endswith("\n"):
+            yield "\\ No newline at end of value"
+
+
+def _summary(plan: Plan, *, is_dry_run: bool) -> str:
+    counts = Counter(change.action for change in plan.changes)
+    parts = [
+        f"{counts[action]} to {action.name.lower()}"
+        if is_dry_run
+        else f"{counts[action]} {action.name.lower()}d"
+        for action in Action
+    ]
+    parts.append(f"{plan.unchanged_count} unchanged")
+    summary = f"{', '.join(parts)} at revision {plan.revision}"
+    if plan.extra_count:
+        summary += f"; --prune would delete {plan.extra_count} more"
+    return summary

@@ -1,0 +1,193 @@
+"""Compares a prefix with its source, and writes the differences in one transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from enum import Enum
+from typing import Final, NamedTuple
+
+import attrs
+
+from kvd.cli.kvctl.commands.move.clients import ClusterClients
+from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
+from kvd.cli.kvctl.errors import CONFLICT, CommandError
+from kvd.client import ClientError, OutcomeUnknown
+from kvd.client.v3 import Compare, Delete, Put, Txn, TxnResult, prefix
+
+CHANGES_MAX: Final = 4000
+_OPERATIONS_MAX: Final = 128
+"""The default of ``max-txn-ops``."""
+# A nested list may use only the operations that the outer list leaves over.
+_NESTED_OPERATIONS: Final = _OPERATIONS_MAX // 2
+
+
+class Action(Enum):
+    """What happens to a key, with the sign that shows it."""
+
+    CREATE = "+"
+    UPDATE = "~"
+    DELETE = "-"
+
+
+class Change(NamedTuple):
+    """A key with its value before and after. None means that it does not exist."""
+
+    key: bytes
+    old: bytes | None
+    new: bytes | None
+
+    @property
+    def action(self) -> Action:
+        if self.new is None:
+            return Action.DELETE
+        return Action.CREATE if self.old is None else Action.UPDATE
+
+
+@attrs.define
+class Plan:
+    """
+    The differences between a prefix and its source.
+
+    :ivar revision: the revision at which the prefix was read, or later written.
+    :ivar written_revision: the highest revision at which one of its keys was written.
+    :ivar extra_count: the number of keys that only ``--prune`` would delete.
+    """
+
+    revision: int
+    changes: list[Change] = attrs.Factory(list)
+    written_revision: int = 0
+    unchanged_count: int = 0
+    extra_count: int = 0
+
+    def add(self, change: Change) -> None:
+        """:raises CommandError: if the changes no longer fit in one transaction."""
+        self.changes.append(change)
+        if len(self.changes) > CHANGES_MAX:
+            raise CommandError(
+                f"nothing was applied, because more than {CHANGES_MAX} keys differ",
+                hint="apply smaller prefixes, or use kvctl import, which is not atomic",
+            )
+
+
+@attrs.define(eq=False)
+class Applier:
+    """
+    Makes a prefix equal to a source (``docs/design/configuration.rst``).
+
+    :param values: the wanted values, by the keys' names relative to the prefix.
+    :param prunes: True to delete the other keys, except those with a lease.
+    """
+
+    _clients: ClusterClients
+    _prefix: bytes
+    _values: Mapping[bytes, bytes]
+    _prunes: bool
+    _may_have_applied: bool = attrs.field(default=False, init=False)
+
+    async def run(self, if_revision: int | None, *, is_dry_run: bool) -> Plan:
+        """
+        Return the changes that were made, or that a real run would make.
+
+        :param if_revision: fail if a key under the prefix was written after it.
+        :raises CommandError: if nothing was changed, or if that is unknown.
+        """
+        plan = await self._compare()
+        guard = plan.revision if if_revision is None else if_revision
+        if guard > plan.revision:
+            raise CommandError(
+                f"--if-revision {guard} is after the current revision {plan.revision}"
+            )
+        if plan.changes and plan.written_revision > guard:
+            raise self._conflict(guard)
+        if is_dry_run or not plan.changes:
+            return plan
+        try:
+            done = await self._clients.send(self._write, plan.changes, guard)
+        except ClientError:
+            if not self._may_have_applied:
+                raise
+        else:
+            if done.succeeded:
+                return attrs.evolve(plan, revision=done.revision)
+        return await self._settle(plan, guard)
+
+    async def _compare(self) -> Plan:
+        leases = LeaseMirror(self._clients, self._clients)
+        revision, records = await V3Store(
+            self._clients, leases, self._prefix
+        ).snapshot()
+        plan = Plan(revision)
+        missing = {self._prefix + name: value for name, value in self._values.items()}
+        async for record in records:
+            plan.written_revision = max(
+                plan.written_revision, record.revisions.modified
+            )
+            wanted = missing.pop(record.key, None)
+            if record.lease and wanted is not None:
+                name = record.key.decode(errors="backslashreplace")
+                raise CommandError(
+                    f"nothing was applied, because {name} has a lease",
+                    hint="remove that key from the source, or delete it first",
+                )
+            if record.lease:
+                continue
+            if wanted == record.value:
+                plan.unchanged_count += 1
+            elif wanted is None and not self._prunes:
+                plan.extra_count += 1
+            else:
+                plan.add(Change(record.key, record.value, wanted))
+        for key, value in missing.items():
+            plan.add(Change(key, None, value))
+        plan.changes.sort(key=lambda change: change.key)
+        return plan
+
+    async def _write(self, changes: Sequence[Change], guard: int) -> TxnResult:
+        """Send the transaction once. Its guard makes it safe to send again."""
+        is_unwritten = Compare(prefix(self._prefix), "mod_revision", "<", guard + 1)
+        try:
+            return await self._clients.v3.txn(
+                when=[is_unwritten], then=_operations(changes)
+            )
+        except OutcomeUnknown:
+            self._may_have_applied = True
+            raise
+
+    async def _settle(self, sent: Plan, guard: int) -> Plan:
+        """Decide the outcome after a failed guard or a lost response."""
+        if not self._may_have_applied:
+            current = await self._compare()
+            if current.changes:
+                raise self._conflict(guard)
+            return current
+        try:
+            current = await self._compare()
+            if not current.changes:
+                return attrs.evolve(sent, revision=current.revision)
+        except (ClientError, CommandError):
+            pass  # Such an error would wrongly suggest that nothing was applied.
+        raise CommandError(
+            "the response was lost, so either all changes are applied or none",
+            hint="run the command again with --dry-run to see what differs",
+        )
+
+    def _conflict(self, guard: int) -> CommandError:
+        name = self._prefix.decode(errors="backslashreplace")
+        return CommandError(
+            f"nothing was applied, because {name} was written after revision {guard}",
+            CONFLICT,
+            "review the differences again with --dry-run",
+        )
+
+
+def _operations(changes: Sequence[Change]) -> Sequence[Put | Delete | Txn]:
+    operations = [
+        Delete(change.key) if change.new is None else Put(change.key, change.new)
+        for change in changes
+    ]
+    if len(operations) <= _OPERATIONS_MAX:
+        return operations
+    return [
+        Txn(then=operations[first : first + _NESTED_OPERATIONS])
+        for first in range(0, len(operations), _NESTED_OPERATIONS)
+    ]

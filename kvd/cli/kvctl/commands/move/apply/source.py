@@ -1,0 +1,157 @@
+"""
+Reads the keys to apply from a directory or an export.
+
+With ``--prune``, a key that is missing here gets deleted. Whatever cannot be read is
+therefore an error, and is never skipped.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from pathlib import PurePath
+from typing import Final, NamedTuple
+
+from kvd.cli.kvctl.apis.gateway import as_bytes
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.commands.move.import_file import open_export, read_records
+from kvd.cli.kvctl.connection.transport import error_text
+from kvd.cli.kvctl.errors import CommandError
+
+ENTRIES_MAX: Final = 100_000
+BYTES_MAX: Final = 64 << 20
+_OUTCOME: Final = "nothing was applied"
+_CONFIG_MAP_DATA: Final = "..data"
+"""The link with which Kubernetes switches a mounted ConfigMap to a new version."""
+
+
+class Source:
+    """
+    The keys to apply.
+
+    :ivar values: the values, by the keys' names relative to the prefix.
+    :ivar leased_count: the number of keys that were skipped for their lease.
+    """
+
+    def __init__(self) -> None:
+        self.values: dict[bytes, bytes] = {}
+        self.leased_count = 0
+        self._entries = self._bytes = 0
+
+    def reserve(self, size_bytes: int) -> None:
+        """
+        Count a key or a directory before it is read.
+
+        :raises CommandError: if the source is too large.
+        """
+        self._entries += 1
+        self._bytes += size_bytes
+        if self._entries > ENTRIES_MAX or self._bytes > BYTES_MAX:
+            raise CommandError(
+                f"{_OUTCOME}, because the source has more than {ENTRIES_MAX} entries "
+                f"or {BYTES_MAX >> 20} MiB",
+                hint="apply smaller prefixes, or use kvctl import",
+            )
+
+
+class _Directory(NamedTuple):
+    """
+    A directory that remains to be read.
+
+    :ivar name: its name relative to the source, with a trailing slash unless empty.
+    :ivar real_paths: the real paths of the directories that lead to it, and its own.
+    """
+
+    name: str
+    real_paths: tuple[str, ...]
+
+
+class _UnusableFile(Exception):
+    """A file cannot become a key. The message says why."""
+
+
+def read_source(context: Context, path: str) -> Source:
+    """
+    Read and validate a directory, an export file, or an export on standard input.
+
+    :raises CommandError: if any part of it is unreadable or invalid.
+    """
+    if path != "-" and os.path.isdir(path):
+        return _read_directory(path)
+    source = Source()
+    with open_export(context, path, _OUTCOME) as export:
+        prefix = as_bytes(export.header.prefix)
+        if not prefix.endswith(b"/"):
+            raise CommandError(
+                f"{_OUTCOME}, because the export's prefix {export.header.prefix!r} "
+                "does not end with /",
+                hint="export again, with a --prefix that ends with /",
+            )
+        for _, record in read_records(export.file, "3"):
+            source.reserve(record.size_bytes)
+            if record.lease:
+                source.leased_count += 1
+            else:
+                source.values[record.key.removeprefix(prefix)] = record.value or b""
+    return source
+
+
+def _read_directory(path: str) -> Source:
+    source, name = Source(), ""
+    try:
+        root = _find_root(path)
+        waiting = [_Directory("", (root,))]
+        while waiting:
+            directory = waiting.pop()
+            name = directory.name
+            for entry in _visible_entries(directory.real_paths[-1]):
+                name = directory.name + entry.name
+                real = _resolve(entry.path, root) if entry.is_symlink() else entry.path
+                if real in directory.real_paths:
+                    raise _UnusableFile("it is a circular link")  # noqa: TRY301
+                if entry.is_dir():
+                    source.reserve(len(name))
+                    waiting.append(
+                        _Directory(f"{name}/", (*directory.real_paths, real))
+                    )
+                else:
+                    source.values[os.fsencode(name)] = _read_file(real, source)
+        name = ""
+        # Kubernetes deletes the old version's files after it has switched the link.
+        if _find_root(path) != root:
+            raise _UnusableFile("it was replaced meanwhile")  # noqa: TRY301
+    except (OSError, _UnusableFile) as error:
+        reason = error_text(error) if isinstance(error, OSError) else error
+        where = os.path.join(path, name) if name else path
+        raise CommandError(f"{_OUTCOME}: cannot read {where}: {reason}") from None
+    return source
+
+
+def _find_root(path: str) -> str:
+    root = os.path.realpath(path, strict=True)
+    data = os.path.join(root, _CONFIG_MAP_DATA)
+    return _resolve(data, root) if os.path.islink(data) else root
+
+
+def _visible_entries(path: str) -> list[os.DirEntry[str]]:
+    with os.scandir(path) as entries:
+        return [entry for entry in entries if not entry.name.startswith(".")]
+
+
+def _resolve(link: str, root: str) -> str:
+    real = os.path.realpath(link, strict=True)
+    if not PurePath(real).is_relative_to(root):
+        raise _UnusableFile(f"it is a link to {real}, which is outside the source")
+    return real
+
+
+def _read_file(path: str, source: Source) -> bytes:
+    status = os.stat(path)
+    if not stat.S_ISREG(status.st_mode):
+        raise _UnusableFile("it is not a regular file")
+    source.reserve(status.st_size)
+    with open(path, "rb") as file:
+        content = file.read(status.st_size + 1)
+    if len(content) != status.st_size:
+        raise _UnusableFile("it was changed meanwhile")
+    return content

@@ -1,0 +1,299 @@
+"""``kvctl apply``."""
+
+from __future__ import annotations
+
+import json
+import os
+
+import pytest
+
+from kvd.cli.kvctl.commands.move.apply import plan, source
+from kvd.cli.kvctl.commands.move.records import Record
+from kvd.client import Attempt
+from kvd.client.errors import Unacknowledged
+from kvd.client.v3 import Client, Put
+from tests.unit.cli.kvctl.commands.move.files import export_file
+
+
+@pytest.fixture
+def directory(tmp_path):
+    made = tmp_path / "source"
+    write(made, {"a": b"1\n", "log/level": b"info"})
+    return made
+
+
+@pytest.fixture
+def apply(transfers, directory):
+    return lambda flags="": transfers.run(f"--api 3 apply {directory} /app/ {flags}")
+
+
+def write(directory, files):
+    for name, content in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(content)
+
+
+def before_the_transaction(transfers, action):
+    """Run a request of another client between the command's read and its write."""
+
+    def on_request(request):
+        if request.target.endswith("/txn"):
+            transfers.on_request = lambda _: None
+            transfers.member.delay_next(1)
+            transfers.member.reactor.callLater(0.5, action)
+
+    transfers.on_request = on_request
+
+
+APPLIED = {b"/app/a": b"1\n", b"/app/log/level": b"info"}
+
+
+def test_files_become_keys_with_their_exact_bytes(transfers, directory, apply):
+    content = b"\xef\xbb\xbf\r\n\xff\0"
+    write(directory, {"é": content, "empty": b"", ".git/x": b"", "log/.swp": b""})
+    revision = transfers.revision() + 1
+    result = apply()
+    others = {"/app/é".encode(): content, b"/app/empty": b""}
+    assert transfers.v3_values() == APPLIED | others
+    assert result.out == "+ /app/a\n+ /app/empty\n+ /app/log/level\n+ /app/é\n"
+    assert result.err == (
+        f"kvctl: 4 created, 0 updated, 0 deleted, 0 unchanged at revision {revision}\n"
+    )
+    assert apply()[:2] == (0, "")
+    assert transfers.revision() == revision
+
+
+def test_only_prune_deletes_and_only_under_the_prefix(transfers, apply):
+    transfers.put_v3({"/app/a": "0", "/app/old": "0", "/app-dev/a": "0"})
+    result = apply()
+    assert result.out == "~ /app/a\n+ /app/log/level\n"
+    assert "--prune would delete 1 more" in result.err
+    assert apply("--prune").out == "- /app/old\n"
+    assert transfers.v3_values() == APPLIED | {b"/app-dev/a": b"0"}
+
+
+def test_dry_run_writes_nothing_and_shows_values_only_in_a_diff(transfers, apply):
+    revision = transfers.put_v3({"/app/a": "1", "/app/b\n+ c": b"\xff"})
+    plain, diff = apply("--dry-run --prune"), apply("--dry-run --prune --diff")
+    assert plain[:2] == (0, "~ /app/a\n- /app/b\\n+ c\n+ /app/log/level\n")
+    assert f"1 to delete, 0 unchanged at revision {revision}" in plain.err
+    assert diff.out.splitlines() == [
+        "~ /app/a",
+        "    @@ -1 +1 @@",
+        "    -1",
+        "    \\ No newline at end of value",
+        "    +1",
+        "- /app/b\\n+ c",
+        "    binary value: 1 bytes before, 0 bytes after",
+        "+ /app/log/level",
+        "    @@ -0,0 +1 @@",
+        "    +info",
+    ]
+    assert transfers.revision() == revision
+
+
+def test_json_output_has_values_only_in_a_diff(transfers, apply):
+    revision = transfers.put_v3({"/app/a": b"\xff", "/app/log/level": "info"})
+    change = {"action": "update", "key": "/app/a"}
+    assert json.loads(apply("--dry-run -w json").out) == {
+        "revision": revision,
+        "dry_run": True,
+        "changes": [change],
+    }
+    found = json.loads(apply("--diff -w json").out)
+    assert found["changes"] == [{**change, "old64": "/w==", "new": "1\n"}]
+
+
+@pytest.mark.parametrize("rest", ["/app", "''", "/ --prune"])
+def test_dangerous_prefix_is_rejected(transfers, directory, rest):
+    assert transfers.run(f"--api 3 apply {directory} {rest}").status == 128
+    assert not transfers.sent
+
+
+def test_links_within_the_source_are_followed(transfers, directory, apply):
+    (directory / "b").symlink_to("a")
+    (directory / "audit").symlink_to(directory / "log")
+    assert apply().status == 0
+    links = {b"/app/b": b"1\n", b"/app/audit/level": b"info"}
+    assert transfers.v3_values() == APPLIED | links
+
+
+def test_config_map_is_read_at_one_version(transfers, directory, apply, monkeypatch):
+    write(directory, {"..1/new": b"1", "..2/new": b"2"})
+    (directory / "..data").symlink_to("..1")
+    assert apply().out == "+ /app/new\n"
+
+    def switch_and_list_nothing(_path):
+        (directory / "..data").unlink()
+        (directory / "..data").symlink_to("..2")
+        return []
+
+    monkeypatch.setattr(source, "_visible_entries", switch_and_list_nothing)
+    assert "replaced meanwhile" in apply("--prune").err
+    assert transfers.v3_values() == {b"/app/new": b"1"}
+
+
+@pytest.mark.parametrize(
+    ("make", "reason"),
+    [
+        (lambda path: path.symlink_to("missing"), "no such file"),
+        (lambda path: path.symlink_to(path.name), "symbolic links"),
+        (lambda path: path.symlink_to(".."), "circular"),
+        (lambda path: path.symlink_to("../.."), "outside the source"),
+        (os.mkfifo, "not a regular file"),
+    ],
+    ids=["broken", "self", "ancestor", "outward", "pipe"],
+)
+def test_unusable_file_changes_nothing(transfers, directory, apply, make, reason):
+    make(directory / "log/bad")
+    result = apply("--prune")
+    assert (result.status, transfers.sent) == (1, [])
+    assert f"{directory}/log/bad: " in result.err and reason in result.err
+
+
+def test_unreadable_directory_changes_nothing(transfers, apply, monkeypatch):
+    def scandir(path, real=os.scandir):
+        if path.endswith("log"):
+            raise PermissionError(13, "Permission denied")
+        return real(path)
+
+    with monkeypatch.context() as patches:
+        patches.setattr(os, "scandir", scandir)
+        assert "log/: permission denied" in apply("--prune").err
+    assert not transfers.sent
+
+
+def test_huge_file_is_rejected_unread(transfers, directory, apply):
+    os.truncate(directory / "a", 1 << 36)
+    assert "more than 100000 entries or 64 MiB" in apply().err
+    assert not transfers.sent
+
+
+def test_export_of_an_earlier_revision_rolls_a_prefix_back(transfers, apply):
+    apply()
+    good = transfers.revision()
+    transfers.put_v3({"/app/a": "bad", "/app/new": "bad"})
+    export = transfers.run(f"--api 3 export - --prefix /app/ --rev {good}").out.encode()
+    assert transfers.run("--api 3 apply - /app/ --prune", export).status == 0
+    assert transfers.v3_values() == APPLIED
+    promoted = transfers.run("--api 3 apply - /live/", export)
+    assert promoted.out == "+ /live/a\n+ /live/log/level\n"
+
+
+@pytest.mark.parametrize(
+    ("export", "message"),
+    [
+        (export_file(Record(b"/p/a", b""), api="3"), "does not end with /"),
+        (export_file(Record(b"/p/a", b""), api="3", prefix="/p/")[:-10], "end marker"),
+        (export_file(api="3", prefix="/p/"), "has no keys"),
+        (export_file(Record(b"/p/a", b"", 7, 9), api="3", prefix="/p/"), "has no keys"),
+        (export_file(), "v2 keys"),
+    ],
+    ids=["prefix", "truncated", "empty", "only leases", "v2"],
+)
+def test_unsuitable_export_changes_nothing(transfers, export, message):
+    result = transfers.run("--api 3 apply - /app/ --prune", export)
+    assert (result.status, message in result.err, transfers.sent) == (1, True, [])
+
+
+def test_leased_records_of_an_export_are_skipped(transfers):
+    records = Record(b"/p/a", b"1"), Record(b"/p/session", b"", lease=7, ttl=9)
+    export = export_file(*records, api="3", prefix="/p/")
+    result = transfers.run("--api 3 apply - /app/", export)
+    assert result.out == "+ /app/a\n"
+    assert "skipping 1 keys that have a lease" in result.err
+
+
+def test_leased_key_is_neither_pruned_nor_overwritten(transfers, directory, apply):
+    transfers.result_of(transfers.v3.put("/app/session", "1", ttl=100))
+    assert apply("--prune").status == 0
+    write(directory, {"session": b"2", "a": b"2"})
+    assert "/app/session has a lease" in apply().err
+    assert transfers.v3_values() == APPLIED | {b"/app/session": b"1"}
+
+
+def test_if_revision_applies_only_what_was_reviewed(transfers, apply):
+    assert apply("--if-revision 99").status == 1
+    reviewed = transfers.put_v3({"/app/a": "0"})
+    assert apply("--if-revision 0").status == 75
+    transfers.put_v3({"/elsewhere": "0"})
+    assert apply(f"--if-revision {reviewed}").status == 0
+    assert apply(f"--if-revision {reviewed}").status == 0  # A rerun has nothing to do.
+    transfers.put_v3({"/app/a": "theirs"})
+    assert apply(f"--if-revision {reviewed}")[:2] == (75, "")
+    assert transfers.v3_values()[b"/app/a"] == b"theirs"
+
+
+def test_if_revision_0_fills_an_empty_prefix(transfers, apply):
+    assert apply("--if-revision 0").status == 0
+    assert transfers.v3_values() == APPLIED
+
+
+def test_write_of_another_client_after_the_read_changes_nothing(transfers, apply):
+    before_the_transaction(transfers, lambda: transfers.v3.put("/app/theirs", "1"))
+    assert apply()[:2] == (75, "")
+    assert transfers.v3_values() == {b"/app/theirs": b"1"}
+
+
+def test_same_changes_by_another_client_are_a_success(transfers, apply):
+    puts = [Put(*pair) for pair in APPLIED.items()]
+    before_the_transaction(transfers, lambda: transfers.v3.txn(then=puts))
+    assert apply()[:2] == (0, "")
+
+
+def test_key_that_is_deleted_after_the_read_is_written_again(transfers, apply):
+    transfers.put_v3({"/app/a": "0"})
+    before_the_transaction(transfers, lambda: transfers.v3.delete("/app/a"))
+    assert apply().status == 0
+    assert transfers.v3_values() == APPLIED
+
+
+@pytest.mark.parametrize(
+    ("is_delivered", "is_overwritten", "status"),
+    [(True, False, 0), (False, False, 0), (True, True, 1), (False, True, 1)],
+)
+def test_lost_response_is_never_a_conflict(
+    transfers, apply, monkeypatch, is_delivered, is_overwritten, status
+):
+    send = Client.txn
+
+    async def lose_the_response(client, **request):
+        monkeypatch.setattr(Client, "txn", send)
+        if is_delivered:
+            await send(client, **request)
+        if is_overwritten:
+            await client.put("/app/a", "theirs")
+        raise Unacknowledged([Attempt("member", "the connection was lost")])
+
+    monkeypatch.setattr(Client, "txn", lose_the_response)
+    before = transfers.revision()
+    result = apply()
+    assert (result.status, "response was lost" in result.err) == (status, bool(status))
+    if not status:
+        assert (transfers.v3_values(), transfers.revision()) == (APPLIED, before + 1)
+
+
+@pytest.mark.parametrize("count", [128, 129, plan.CHANGES_MAX])
+def test_many_changes_are_one_request_and_one_revision(transfers, count):
+    records = (Record(b"/p/%d" % number, b"") for number in range(count))
+    export, before = export_file(*records, api="3", prefix="/p/"), transfers.revision()
+    assert transfers.run("--api 3 apply - /app/", export).status == 0
+    assert sum(request.target.endswith("/txn") for request in transfers.sent) == 1
+    assert (len(transfers.v3_values()), transfers.revision()) == (count, before + 1)
+
+
+@pytest.mark.parametrize("flags", ["", "--dry-run"])
+def test_too_many_changes_are_rejected(transfers, apply, monkeypatch, flags):
+    monkeypatch.setattr(plan, "CHANGES_MAX", 1)
+    assert "more than 1 keys differ" in apply(flags).err
+    assert transfers.v3_values() == {}
+
+
+@pytest.mark.parametrize("size_bytes", [1_600_000, 5_000_000])
+def test_request_that_is_too_large_names_the_option(
+    transfers, directory, apply, size_bytes
+):
+    write(directory, {"large": bytes(size_bytes)})
+    result = apply()
+    assert "max-request-bytes" in result.hint, result.err
+    assert transfers.v3_values() == {}
