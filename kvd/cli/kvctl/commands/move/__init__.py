@@ -1,6 +1,7 @@
 """
-Copies keys between clusters (``move``), or between a cluster and a file (``export`` and
-``import``). All three commands use the same stores, on :mod:`kvd.client`.
+Copies keys between clusters (``move``), from a cluster to a file (``export`` and
+``render``), or from files to a cluster (``import`` and ``apply``). The commands share
+their stores and their connection, on :mod:`kvd.client`.
 
 This package may import ``apis`` and what lies below it, but no other command.
 """

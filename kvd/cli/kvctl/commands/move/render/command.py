@@ -1,0 +1,139 @@
+"""Runs the passes of ``kvctl render`` (``docs/design/configuration.rst``)."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import attrs
+
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.commands.move.file_transfer import require_final_slash
+from kvd.cli.kvctl.commands.move.render.output import Output
+from kvd.cli.kvctl.commands.move.render.reader import Reader, RejectedAtStart
+from kvd.cli.kvctl.commands.move.render.schedule import Inbox, Schedule, open_inbox
+from kvd.cli.kvctl.commands.move.render.template import Keys, Template
+from kvd.cli.kvctl.errors import V3_BAD_ARGUMENTS, CommandError, RetryNotices
+
+_SIGNALED: Final = 128
+_ARGUMENT: Final = re.compile(r"\$\{?[1@*]")
+
+
+@attrs.define(eq=False)
+class Renderer:
+    """Brings the output up to date, once for each call of :meth:`run_pass`."""
+
+    _context: Context
+    _prefixes: Sequence[str]
+    _reader: Reader
+    _template: Template
+    _output: Output
+
+    def load_template(self) -> None:
+        """Read the template again, and keep the old one if that fails."""
+        try:
+            self._template = Template.load(self._context.args[0])
+        except CommandError as error:
+            self._context.warn(f"kvctl: keeping the previous template: {error.text}")
+
+    def run_pass(self) -> None:
+        """
+        Read the keys, replace the file if it differs, and reload if that is owed.
+
+        :raises CommandError: if a step fails.
+        """
+        try:
+            revision, values = self._reader.read()
+            allows_empty = self._context.is_set("allow-empty")
+            keys = Keys(values, self._prefixes, allows_empty=allows_empty)
+            if self._output.update(self._template.render(keys)):
+                path = self._output.path
+                self._context.warn(f"kvctl: wrote {path} at revision {revision}")
+        except CommandError:
+            # An outage must not hold back the reload of the last good file.
+            try:
+                self._reload()
+            except CommandError as error:
+                self._context.warn(f"kvctl: {error.text}")
+            raise
+        self._reload()
+
+    def _reload(self) -> None:
+        if self._output.reload_if_owed():
+            self._context.warn("kvctl: reloaded")
+
+
+def run(context: Context) -> int:
+    """Render the file once, or until a signal requests an exit."""
+    template_path, output_path = context.args
+    prefixes = list(dict.fromkeys(context.repeated_flag("prefix")))
+    _check_arguments(context, prefixes)
+    template = Template.load(template_path)
+    commands = context.string_flag("check"), context.string_flag("reload")
+    output = Output(output_path, *commands, context.environ)
+    _ = context.credentials  # Prompt while Ctrl-C still interrupts.
+    is_watching = context.is_set("watch")
+    signals = [signal.SIGINT, signal.SIGTERM, *([signal.SIGHUP] if is_watching else [])]
+    # The inbox closes after the clients, whose watches report to it.
+    inbox = context.closing.enter_context(open_inbox(signals))
+    reader = Reader(context, prefixes, inbox.report_change if is_watching else None)
+    renderer = Renderer(context, prefixes, reader, template, output)
+    if is_watching:
+        notices = RetryNotices(context.warn, f"retrying {output_path}")
+        run_passes(renderer, inbox, notices, time.monotonic)
+        return 0
+    renderer.run_pass()
+    return _SIGNALED + inbox.stop_signal if inbox.stop_signal else 0
+
+
+def run_passes(
+    renderer: Renderer,
+    inbox: Inbox,
+    notices: RetryNotices,
+    seconds: Callable[[], float],
+) -> None:
+    """
+    Run a pass whenever one is due, until a signal requests an exit.
+
+    :raises RejectedAtStart: if the cluster never accepted the flags or the user.
+    """
+    schedule = Schedule()
+    while not inbox.stop_signal:
+        if inbox.should_load_template:
+            inbox.should_load_template, inbox.has_changed = False, True
+            renderer.load_template()
+        remaining = schedule.due_at(has_changed=inbox.has_changed) - seconds()
+        if remaining > 0:
+            inbox.wait(remaining)
+            continue
+        inbox.has_changed = False  # Any later change causes one more pass.
+        schedule.pass_started(seconds())
+        try:
+            renderer.run_pass()
+        except RejectedAtStart:
+            raise
+        except CommandError as error:
+            notices.report(error)
+            schedule.pass_failed(seconds())
+        else:
+            notices.reset()
+            schedule.pass_succeeded(seconds())
+
+
+def _check_arguments(context: Context, prefixes: Sequence[str]) -> None:
+    template_path, output_path = context.args
+    if not prefixes:
+        raise CommandError("name the keys to read with --prefix", V3_BAD_ARGUMENTS)
+    for prefix in prefixes:
+        require_final_slash(prefix)
+    is_template = os.path.realpath(output_path) == os.path.realpath(template_path)
+    if is_template or output_path in {"", "-"}:
+        problem = "OUTPUT must name a file other than the template"
+        raise CommandError(problem, V3_BAD_ARGUMENTS)
+    check = context.string_flag("check")
+    if check and not _ARGUMENT.search(check):
+        context.warn('kvctl: warning: --check does not use "$1", which is the new file')

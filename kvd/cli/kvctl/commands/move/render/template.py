@@ -1,0 +1,222 @@
+"""
+Compiles and renders the Jinja2 template of ``kvctl render``.
+
+The template is trusted, but the values are not. They are never evaluated, and no error
+message repeats one, because it may be secret.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import traceback
+from bisect import bisect_left
+from collections.abc import Mapping, Sequence
+from itertools import takewhile
+from typing import Any, Final, NoReturn
+
+import jinja2
+from jinja2.sandbox import ImmutableSandboxedEnvironment
+from jinja2.utils import htmlsafe_json_dumps
+
+from kvd.cli.kvctl.apis.gateway import as_bytes
+from kvd.cli.kvctl.connection.transport import error_text
+from kvd.cli.kvctl.errors import CommandError
+
+BYTES_MAX: Final = 4 << 20
+_NOT_IN_A_WORD: Final = re.compile(r"[^\w.\-:/@\[\]]")
+_FINAL_NEWLINE: Final = re.compile(r"\r?\n\Z")
+_TEMPLATE_FRAME: Final = "<template>"
+"""The file name that Jinja2 gives to a template's frames in a traceback."""
+_REQUIRED: Final = object()
+
+
+class Keys:
+    """
+    The keys of one revision, as a template sees them.
+
+    :param prefixes: the prefixes that were read.
+    :param allows_empty: True to accept a prefix without keys.
+    :raises CommandError: if a prefix has no keys and that is not allowed.
+    """
+
+    def __init__(
+        self,
+        values: Mapping[bytes, bytes],
+        prefixes: Sequence[str],
+        *,
+        allows_empty: bool,
+    ) -> None:
+        self._values = values
+        self._sorted = sorted(values)
+        self._prefixes = tuple(prefixes)
+        self._allows_empty = allows_empty
+        for prefix in prefixes:
+            self._under(prefix)
+
+    def value(self, key: str, default: object = _REQUIRED) -> object:
+        """Return a key's value, or the default if there is one."""
+        self._require_read(key)
+        found = self._values.get(as_bytes(key))
+        if found is not None:
+            return _as_text(found)
+        if default is _REQUIRED:
+            raise CommandError(f"the key {key} does not exist")
+        return default
+
+    def items(self, prefix: str) -> list[tuple[str, str]]:
+        """Return the sorted names, relative to the prefix, with their values."""
+        self._require_read(prefix)
+        if not prefix.endswith("/"):
+            raise CommandError(f"the prefix {prefix} must end with /")
+        length = len(as_bytes(prefix))
+        return [
+            (_as_text(key[length:]), _as_text(self._values[key]))
+            for key in self._under(prefix)
+        ]
+
+    def _require_read(self, key: str) -> None:
+        if not key.startswith(self._prefixes):
+            raise CommandError(f"{key} is outside every --prefix")
+
+    def _under(self, prefix: str) -> list[bytes]:
+        start = as_bytes(prefix)
+        positions = range(bisect_left(self._sorted, start), len(self._sorted))
+        following = (self._sorted[position] for position in positions)
+        keys = list(takewhile(lambda key: key.startswith(start), following))
+        if not (keys or self._allows_empty):
+            raise CommandError(f"{prefix} has no keys; --allow-empty accepts that")
+        return keys
+
+
+class Template:
+    """A compiled template."""
+
+    def __init__(self, path: str, compiled: jinja2.Template) -> None:
+        self._path = path
+        self._compiled = compiled
+
+    @classmethod
+    def load(cls, path: str) -> Template:
+        """
+        Read and compile a template file.
+
+        :raises CommandError: if it is unreadable or invalid.
+        """
+        try:
+            with open(path, "rb") as file:
+                data = file.read(BYTES_MAX + 1)
+            if len(data) > BYTES_MAX:
+                raise CommandError(f"{path} is larger than {BYTES_MAX >> 20} MiB")
+            text = data.decode(json.detect_encoding(data))
+            return cls(path, _Environment().from_string(text))
+        except OSError as error:
+            raise CommandError(f"cannot read {path}: {error_text(error)}") from None
+        except UnicodeDecodeError as error:
+            line = error.object.count(b"\n", 0, error.start) + 1
+            raise CommandError(
+                f"{path}, line {line}: byte {error.object[error.start]:#x} is not "
+                "UTF-8; save the file as UTF-8"
+            ) from None
+        except jinja2.TemplateSyntaxError as error:
+            raise CommandError(
+                f"{path}, line {error.lineno}: {error.message}"
+            ) from None
+
+    def render(self, keys: Keys) -> bytes:
+        """
+        Return the content of the output file.
+
+        :raises CommandError: if the template fails with these keys.
+        """
+        try:
+            return as_bytes(self._compiled.render(value=keys.value, items=keys.items))
+        except Exception as error:  # noqa: BLE001 -- a template can raise anything
+            frames = traceback.extract_tb(error.__traceback__)
+            lines = [it.lineno for it in frames if it.filename == _TEMPLATE_FRAME]
+            where = f"{self._path}, line {lines[-1]}" if lines else self._path
+            raise CommandError(f"{where}: {error}") from None
+
+
+class _Environment(ImmutableSandboxedEnvironment):
+    """Jinja2, without the defaults that hide a mistake or vary between passes."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            undefined=jinja2.StrictUndefined,
+            keep_trailing_newline=True,
+            finalize=_reject_function,
+        )
+        del self.filters["random"], self.globals["lipsum"]
+        self.filters.update(
+            float=_to_float,
+            from_json=_from_json,
+            int=_to_int,
+            shell=_shell,
+            tojson=_to_json,
+            word=_word,
+        )
+
+    # The types are those of Jinja2.
+    def getattr(self, obj: Any, attribute: str) -> Any:  # noqa: ANN401
+        """Prefer a JSON object's field, such as ``items``, to a method of ``dict``."""
+        if isinstance(obj, dict) and attribute in obj:
+            return obj[attribute]
+        return super().getattr(obj, attribute)
+
+
+def _as_text(data: bytes) -> str:
+    return data.decode("utf-8", "surrogateescape")
+
+
+def _reject_function(printed: object) -> object:
+    if callable(printed) and not isinstance(printed, jinja2.Undefined):
+        raise CommandError("the expression is a function or a method, not a value")
+    return printed
+
+
+def _to_int(value: str | float, *, base: int = 10) -> int:
+    try:
+        return int(value, base) if isinstance(value, str) else int(value)
+    except ValueError:
+        raise CommandError("int: the value is not an integer") from None
+
+
+def _to_float(value: str | float) -> float:
+    try:
+        return float(value)
+    except ValueError:
+        raise CommandError("float: the value is not a number") from None
+
+
+def _from_json(value: object) -> object:
+    def reject_constant(name: str) -> NoReturn:
+        raise ValueError(f"{name} is not allowed")
+
+    try:
+        # Given bytes, the parser also accepts a BOM.
+        return json.loads(as_bytes(str(value)), parse_constant=reject_constant)
+    except ValueError as error:
+        raise CommandError(f"from_json: the value is not JSON: {error}") from None
+
+
+def _to_json(value: object, indent: int | None = None) -> str:
+    # Jinja2's own filter returns markup, which escapes any text that is added to it.
+    return str(htmlsafe_json_dumps(value, sort_keys=True, indent=indent))
+
+
+def _shell(value: object) -> str:
+    text = str(value)
+    if "\0" in text:
+        raise CommandError("shell: the value has a zero byte, which a shell would drop")
+    return shlex.quote(text)
+
+
+def _word(value: object) -> str:
+    text = _FINAL_NEWLINE.sub("", str(value))
+    if found := _NOT_IN_A_WORD.search(text):
+        raise CommandError(f"word: the value contains {found[0]!a}")
+    if not text:
+        raise CommandError("word: the value is empty")
+    return text
