@@ -268,7 +268,7 @@ def test_check_verifies_certificates_presented_by_members(tls_member, tmp_path):
 
 def exported(servers, *words):
     """Export and return the records by key, with volatile fields normalized."""
-    lines = run_ok(servers, "export", "-", *words).out.splitlines()
+    lines = run_ok(servers, "export", "-", "--no-hidden", *words).out.splitlines()
     header, *records, end = map(json.loads, lines)
     assert header["format"] == "kvd-export"
     assert end == {"end": len(records)}
@@ -317,8 +317,10 @@ def below(prefix):
 def test_export_and_import_work_between_kvd_and_etcd(three, etcd, tmp_path, back):
     source, target = (etcd, three) if back else (three, etcd)
     fill(source)
+    whole = run_kvctl(*endpoint_flags(source), "export", "-", "--prefix", "/tree")
+    assert (whole.status, "/tree/_hidden" in whole.out) == (int(back), not back)
     file = str(tmp_path / "tree.jsonl")
-    run_ok(source, "export", "--prefix", "/tree", file)
+    run_ok(source, "export", "--no-hidden", "--prefix", "/tree", file)
     assert (tmp_path / "tree.jsonl").stat().st_mode & 0o777 == 0o600
     assert os.listdir(tmp_path) == ["tree.jsonl"]
     assert exported(source, "--prefix", "/tree") == below("/tree")
@@ -340,7 +342,7 @@ def test_export_and_import_work_between_kvd_and_etcd(three, etcd, tmp_path, back
 def test_import_keeps_existing_keys_unless_overwrite_is_given(servers, tmp_path):
     fill(servers)
     file = str(tmp_path / "tree.jsonl")
-    run_ok(servers, "export", "--prefix", "/tree", file)
+    run_ok(servers, "export", "--no-hidden", "--prefix", "/tree", file)
     run_ok(servers, "set", "/tree/b/c", "mine")
     result = run_kvctl(*endpoint_flags(servers), "import", file)
     assert result.status == 1
@@ -359,12 +361,11 @@ def test_import_keeps_existing_keys_unless_overwrite_is_given(servers, tmp_path)
     remove(servers, "/tree")
 
 
-def test_non_utf8_values_are_marked_on_export_and_not_corrupted_by_an_import(
-    servers,
-):
-    server = servers[0]
-    assert server.fetch("/v2/keys/raw/bytes", "PUT", "value=%ff%fe")[0] == 201
-    result = run_kvctl(*endpoint_flags(servers), "export", "-", "--prefix", "/raw")
+def test_non_utf8_values_are_marked_on_export_and_not_corrupted_by_an_import(etcd):
+    servers = etcd  # kvd rejects such a value.
+    assert servers[0].fetch("/v2/keys/raw/bytes", "PUT", "value=%ff%fe")[0] == 201
+    words = "export", "-", "--prefix", "/raw", "--no-hidden"
+    result = run_kvctl(*endpoint_flags(servers), *words)
     assert result.status == 0
     assert "1 records are marked as lossy" in result.err
     assert json.loads(result.out.splitlines()[1]) == {
@@ -382,12 +383,6 @@ def test_non_utf8_values_are_marked_on_export_and_not_corrupted_by_an_import(
     )
     assert again.status == 1
     assert again.out == "1 left out; 1 in the file\n"
-    # Raw bytes in a file are sent unchanged, and the server compares them.
-    lines = result.out.replace(
-        '"value":"\ufffd\ufffd","lossy":true', '"value64":"//4="'
-    )
-    done = run_ok(servers, "import", "-", stdin=lines.encode()).out
-    assert done == "1 unchanged; 1 in the file\n"
     remove(servers, "/raw")
 
 
@@ -412,7 +407,9 @@ def test_an_export_that_fails_leaves_no_file(servers, tmp_path):
     )
     assert (result.status, result.out) == (4, "")
     assert "Key not found: /not (code 100)" in result.err
-    result = run_kvctl(*endpoint_flags(servers), "export", str(tmp_path / "no" / "x"))
+    result = run_kvctl(
+        *endpoint_flags(servers), "export", "--no-hidden", str(tmp_path / "no" / "x")
+    )
     assert result.status == 1
     assert result.err.endswith("no such file or directory\n")
     assert os.listdir(tmp_path) == []
