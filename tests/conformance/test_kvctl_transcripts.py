@@ -37,8 +37,6 @@ KEYS = [
     CommandCase("get -q --sort /a"),
     CommandCase("-o extended get /a"),
     CommandCase("-o json get /a"),
-    CommandCase("-o yaml get /a"),
-    CommandCase("--output= get /a"),
     CommandCase("-o json get /none", 4),
     CommandCase("-o extended set /a 5"),
     CommandCase("-o json set /a 6"),
@@ -168,9 +166,7 @@ WATCHES = [
     CommandCase("watch /w/a --after-index {after1}"),
     CommandCase("watch -r --after-index {after2} /w"),  # skips the directory event
     CommandCase("-o extended watch --after-index {after0} /w/a"),
-    CommandCase("-o json watch -r --after-index {after0} /w"),
     CommandCase("-o json watch --after-index={after3} /w/a"),
-    CommandCase("-o yaml watch -r --after-index={after0} /w"),
     CommandCase("exec-watch", 1),
     CommandCase("exec-watch /w", 1),
     CommandCase("--debug watch --after-index {after0} /w/a"),

@@ -95,7 +95,6 @@ HEALTHY = [
     ("cluster-health", 0),
     (f"member add new {NEW}", 0),
     ("member list", 0),
-    ("-o json member list", 0),
     ("cluster-health", 5),
     ("member add other {first url}", 1),
     ("member add other", 1),

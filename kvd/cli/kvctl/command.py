@@ -49,6 +49,7 @@ class ParsedCommand(NamedTuple):
     :ivar given: the options that are on the command line.
     :ivar variables: the environment variable of each option that was read from one.
     :ivar warnings: what to report before the command runs.
+    :ivar formats: the values of ``--output`` that the handler implements.
     :ivar is_etcdctl: True if the program was started under the name ``etcdctl``.
     """
 
@@ -61,6 +62,7 @@ class ParsedCommand(NamedTuple):
     given: frozenset[str] = frozenset()
     variables: Mapping[str, str] = {}
     warnings: tuple[str, ...] = ()
+    formats: Sequence[str] = TEXT_ONLY
     is_etcdctl: bool = False
 
 
@@ -167,6 +169,7 @@ class _BaseCommand(click.Command):
             option_values(ctx),
             trailing=ctx.meta["trailing"],
             given=frozenset(_given_options(ctx)),
+            formats=self.formats,
         )
 
 
@@ -203,6 +206,7 @@ class Group(_BaseCommand, click.Group):
     A group of commands. It shows its help if no command is named.
 
     :param module: where to find the handlers whose names don't include a module.
+    :param formats: the output formats of all the commands, if they are the same.
     """
 
     def __init__(
@@ -212,9 +216,11 @@ class Group(_BaseCommand, click.Group):
         *commands: CliCommand,
         options: Sequence[click.Option] = (),
         module: str = "",
+        formats: Sequence[str] = (),
     ) -> None:
         for command in commands:
             command.module = module
+            command.formats = formats or command.formats
         super().__init__(
             name,
             commands,
@@ -321,7 +327,7 @@ class Context:
 
     @property
     def output(self) -> str:
-        """The value of ``--output``, normally ``simple``, ``extended`` or ``json``."""
+        """The value of ``--output``, which is one of the command's ``formats``."""
         return self.string_flag("output")
 
     @cached_property

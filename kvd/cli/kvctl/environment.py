@@ -110,9 +110,6 @@ def find_differences(
         yield f"ignoring {variable}, which kvctl --api {api} does not support"
     if api == "2":
         return
-    if name == "member" and parsed.values["output"] != "simple":
-        source = parsed.variables.get("output", "--write-out")
-        yield f"ignoring {source}, which kvctl member does not support"
     command = parsed.args[1:] if name == "lock" else parsed.trailing
     if "--" in argv[: len(argv) - len(command)]:
         return

@@ -273,7 +273,7 @@ def test_global_flag_and_its_variable_take_effect_or_are_reported(
         ("get a -w simple", {"WRITE_OUT": "json"}, "out: a\n"),
         ("get a -w table", {}, "Error: --output must be simple or json"),
         ("lock a", {"WRITE_OUT": "json"}, "Warning: ignoring ETCDCTL_WRITE_OUT"),
-        ("member list -w json", {}, "Warning: ignoring --write-out"),
+        ("member list -w json", {}, 'out: {"members":[{"ID":1}]}'),
         ("get a", {"COMMAND_TIMEOUT": "9"}, "Error: ETCDCTL_COMMAND_TIMEOUT: "),
         ("get a", {"INSECURE_DISCOVERY": "x"}, "Error: ETCDCTL_INSECURE_DISCOVERY: "),
         ("watch -- ls", {"WATCH_KEY": "a"}, "Error: unset ETCDCTL_WATCH_KEY"),

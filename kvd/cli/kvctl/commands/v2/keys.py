@@ -96,6 +96,8 @@ def get(context: Context) -> None:
 def ls(context: Context) -> None:
     key = context.args[0] if context.args else "/"
     is_tree = context.is_set("tree") or context.is_set("values")
+    if is_tree and context.output != "simple":
+        raise CommandError(f"a tree has no {context.output} form; use --recursive")
     response = _read_key(context, key, recursive=is_tree or context.is_set("recursive"))
     if is_tree:
         from kvd.cli.kvctl.tree import print_tree  # noqa: PLC0415 -- lazy import

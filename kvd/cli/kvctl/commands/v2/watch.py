@@ -64,7 +64,7 @@ def watch(context: Context) -> None:
         for response in watch_changes(context, key):
             if response.node.is_dir:
                 continue
-            if context.is_set("recursive"):
+            if context.is_set("recursive") and context.output != "json":
                 context.print_lines(f"[{response.action}] {response.node.key}")
             print_response(context, response)
             context.streams.out.flush()

@@ -35,7 +35,7 @@ class _Result(NamedTuple):
 
 def check_health(context: Context) -> None:
     """Print the health of each endpoint, and fail if any is unhealthy."""
-    cluster = connect_gateway(context, "simple", "json", "table").cluster
+    cluster = connect_gateway(context).cluster
     files = tls_files(context)
     texts = endpoint_texts(context) or [_DEFAULT_ENDPOINT]
     given = [

@@ -66,7 +66,7 @@ def keep_alive(context: Context, pause: Callable[[float], object] = time.sleep) 
             continue
         notices.reset()
         ttl, renewed = response.get("TTL", 0), time.monotonic()
-        if not ttl and context.is_set("once"):
+        if not ttl and (context.is_set("once") or context.output == "json"):
             text = f"lease {lease:016x} has expired or was revoked"
             raise CommandError(text, BAD_CONNECTION)
         if not ttl:

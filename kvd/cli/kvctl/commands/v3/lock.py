@@ -85,7 +85,7 @@ def _acquire(context: Context, name: str, ttl: int) -> Held:
     """
     # The library waits through an outage. Wrong endpoints or credentials should fail
     # at once instead, as they do in other commands.
-    gateway = connect_gateway(context, "simple")
+    gateway = connect_gateway(context)
     prefix = as_bytes(f"{name}/")
     count = {"key": prefix, "range_end": prefix_range_end(prefix), "count_only": True}
     is_contended = gateway.call("kv/range", count, reads=True).get("count")
