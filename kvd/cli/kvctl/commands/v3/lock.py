@@ -68,13 +68,12 @@ def run(context: Context) -> int:
             held.wait_lost()
             return LOST
     except LockLost as error:
-        _, _, reason = str(error).partition(" was lost: ")
-        raise CommandError(f"the lock {name} was lost: {reason}", LOST) from None
+        raise CommandError(f"the lock {name} was lost: {error.reason}", LOST) from None
 
 
 def _is_not_about_a_loss(record: logging.LogRecord) -> bool:
     """Omit the library's line about a loss, which the command's error repeats."""
-    return not record.getMessage().startswith("lost the key")
+    return not getattr(record, "is_loss", False)
 
 
 def _acquire(context: Context, name: str, ttl: int) -> Held:
