@@ -38,20 +38,32 @@ def kvctl():
 
 @pytest.fixture
 def member(monkeypatch):
-    """A member in memory that receives all of kvctl's requests, except for streams."""
+    """A member in memory that receives all of kvctl's requests."""
 
     def send(_transport, endpoint, request, _deadline):
-        if request.streamed or "wait=true" in request.target:
-            raise KeyboardInterrupt
         sent = served.http.request(
             request.method,
             served.url + request.target,
             data=request.body,
             headers={"Content-Type": request.content_type},
+            unbuffered=True,
         )
         response = served.result_of(sent)
+        if request.streamed:
+            return EndpointResponse(
+                endpoint.url, response.code, {}, b"", read(response)
+            )
         body = served.result_of(response.content())
         return EndpointResponse(endpoint.url, response.code, {}, body)
+
+    def read(response):
+        """Yield the lines of a stream, then press Ctrl-C unless it has ended."""
+        chunks, ended = [], []
+        response.collect(chunks.append).addBoth(ended.append)
+        served.advance(1)
+        yield from b"".join(chunks).splitlines()
+        if not ended:
+            raise KeyboardInterrupt
 
     served = InMemoryMember()
     monkeypatch.setattr(BlockingTransport, "send", send)

@@ -93,8 +93,11 @@ V3_FLAGS = {
     "compaction 1": {"--physical": REJECTED},
     "lease timetolive 1": {"--keys": '"keys":true'},
     "lease keep-alive 1": {"--once": "status: 0"},
-    "member add m": {"--peer-urls=http://m:1 --learner": REJECTED},
-    "member update 1": {"--peer-urls=http://m:1": REJECTED},
+    "member add m": {
+        "--peer-urls=http://m:1,http://n:1": '["http://m:1","http://n:1"]',
+        "--learner": REJECTED,
+    },
+    "member update 1": {"--peer-urls=http://m:1": '"peerURLs":["http://m:1"]'},
     "member list": {"--consistency=s": REJECTED},
     "user add u": {
         "--no-password": '"no_password":true',

@@ -41,7 +41,7 @@ EXAMPLES = {
     "3 get": "/k",
     "3 del": "/k",
     "3 history": "/k",
-    "3 watch": "/k",
+    "3 watch": "/k --rev 1",
     "3 compaction": "1",
     "3 lease grant": "60",
     "3 lease revoke": "{lease}",

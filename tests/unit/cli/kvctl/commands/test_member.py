@@ -160,11 +160,11 @@ def test_member_add_reports_success_even_if_listing_fails():
 @pytest.mark.parametrize(
     ("line", "message"),
     [
-        ("member add two", "Missing argument"),
+        ("member add two", "give the peer URL"),
         ("member add two b:1", "expected a peer URL like http://host:port"),
         ("member update b2 http://b:1/x", "expected a peer URL like http://host:port"),
         ("member update b2 http://b", "expected a peer URL like http://host:port"),
-        ("member update b2", "Missing argument"),
+        ("member update b2", "give the peer URL"),
         ("member remove", "Missing argument"),
         ("member list all", "unexpected extra argument"),
     ],
