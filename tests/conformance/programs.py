@@ -74,8 +74,9 @@ def etcdctl(
 
 
 def _safe_curl_line(found: re.Match[str]) -> str:
-    """Rewrite a line of ``--debug`` as kvctl does: for a shell, without passwords."""
+    """Rewrite a line of ``--debug`` to what kvctl sends, and to how it prints that."""
     command, url, quoted = found.groups()
+    url = url.replace("quorum=false", "quorum=true")  # kvctl's reads are linearizable.
     data = ["-d", ast.literal_eval(quoted)] if quoted else []
     if data and '"password":' in data[1]:
         data = []

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -205,21 +206,13 @@ def test_closed_pipe_exits_silently_with_sigpipe(program, server, key):
             assert listing.stderr.read() == b""
 
 
-def test_non_utf8_values_are_sent_unchanged(program, server, key):
+def test_bytes_that_are_not_utf8_reach_the_member_and_are_rejected(
+    program, server, key
+):
     odd = b"\xff\xfe \xc3"
-    for stdin, words in ((b"", [key, odd]), (odd, [key])):
-        assert run(program, server, "set", *words, stdin=stdin).returncode == 0
-        wrong = run(program, server, "set", "--swap-with-value", odd[:2], key, "x")
-        assert b"Compare failed" in wrong.stderr
-        right = run(program, server, "set", "--swap-with-value", odd, key, "text")
-        assert (right.returncode, right.stdout) == (0, b"text\n")
-
-
-def test_non_utf8_keys_are_supported(program, server, key):
-    odd = key.encode() + b"/\xff"
-    assert run(program, server, "set", odd, "1").returncode == 0
-    assert run(program, server, "get", odd).stdout == b"1\n"
-    assert run(program, server, "ls", key).stdout == key.encode() + "/\ufffd\n".encode()
+    for stdin, words in ((b"", [key, odd]), (odd, [key]), (b"", [odd, "1"])):
+        done = run(program, server, "set", *words, stdin=stdin)
+        assert (done.returncode, b"is not UTF-8" in done.stderr) == (4, True)
 
 
 def test_oversized_response_is_a_clean_error(server, key):
@@ -308,14 +301,14 @@ def test_kvctl_fails_over_past_dead_members(make_cluster):
     for key, program in PROGRAMS.items():
         for url in (leader.url, f"{follower.url},{other.url}"):
             for number in range(3):  # the order is random
-                line = ["--endpoints", url, "set", key, str(number)]
-                done = run(program, leader, *line)
+                done = run(program, SimpleNamespace(url=url), "set", key, str(number))
                 assert (done.returncode, done.stdout) == (0, f"{number}\n".encode())
         assert run(program, other, "get", "--quorum", key).stdout == b"2\n"
     other.kill()
     for key, program in PROGRAMS.items():
         # The last member serves local reads, but not quorum reads.
-        assert run(program, leader, "get", key).stdout == b"2\n"
+        local = ["--local"] if key == "kvctl" else []
+        assert run(program, leader, "get", *local, key).stdout == b"2\n"
         limits = "--timeout", "2s", "--total-timeout", "12s"
         done = run(program, leader, *limits, "get", "--quorum", key)
         assert (done.returncode, done.stdout) == (4, b"")

@@ -68,6 +68,9 @@ def member(monkeypatch):
     served = InMemoryMember()
     monkeypatch.setattr(BlockingTransport, "send", send)
     yield served
+    # A stream stays open, so its member must stop before the check for leftovers.
+    served.stop()
+    served.advance(1)
     served.close()
 
 

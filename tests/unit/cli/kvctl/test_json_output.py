@@ -6,9 +6,12 @@ line in ``EXAMPLES``, unless it works without arguments.
 """
 
 import json
+from pathlib import Path
 
 import pytest
 
+from tests.unit.cli.kvctl.commands.move.conftest import transfers  # noqa: F401 -- a fixture
+from tests.unit.cli.kvctl.commands.move.files import export_file
 from tests.unit.cli.kvctl.conftest import all_commands, run_kvctl
 
 COMMANDS = {
@@ -42,6 +45,11 @@ EXAMPLES = {
     "3 del": "/k",
     "3 history": "/k",
     "3 watch": "/k --rev 1",
+    "3 apply": "tree /app/",
+    "2 export": "new.jsonl",
+    "3 export": "new.jsonl",
+    "2 import": "2.jsonl",
+    "3 import": "3.jsonl",
     "3 compaction": "1",
     "3 lease grant": "60",
     "3 lease revoke": "{lease}",
@@ -78,7 +86,13 @@ def test_command_without_json_fails_before_it_does_anything(name, monkeypatch):
 
 
 @pytest.mark.parametrize("name", WITH_JSON)
-def test_command_with_json_prints_nothing_else(name, member):
+@pytest.mark.usefixtures("member", "transfers")
+def test_command_with_json_prints_nothing_else(name, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("tree").mkdir()
+    Path("tree/file").write_text("1")
+    for api in "23":
+        Path(f"{api}.jsonl").write_bytes(export_file(api=api))
     for line in SETUP:
         assert kvctl(line).status == 0
     lease = kvctl("3 lease grant 60").out.split()[1]
