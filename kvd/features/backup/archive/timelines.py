@@ -214,12 +214,12 @@ class BackupTimeline:
 
 
 def timeline_names(store: ObjectStore) -> list[str]:
-    """List the names of the timelines, oldest first, and reject the old format."""
+    """List the names of the timelines, oldest first, and reject any other format."""
     names = store.list_directories()
     if any(map(_OLD_TIMELINE.fullmatch, names)):
         raise ArchiveError(
-            "the archive has the format of a development version before kvd 2.0.0; "
-            "restore it with the version that wrote it, and use a new backup-url"
+            "the archive has an earlier format, which only kvd restore and kvctl "
+            "backup read; use a new backup-url"
         )
     return sorted(filter(_TIMELINE.fullmatch, names))
 
@@ -284,7 +284,7 @@ def read_timeline(
         digest = chain[-1].parent
     parts = sum(object_name.endswith(".part") for object_name in names)
     if all_claims and not chain and not parts:
-        # A follower of kvd 2.0 could write here, although its leader used another URL.
+        # These may be segments of a follower whose leader used another URL.
         known = {claim.id for claim in all_claims}
         links = [link for link in links if link.position.claim in known]
     last = max(
