@@ -77,6 +77,13 @@ WORST = {
     "kvd.features.backup.archive.timelines._TIMELINE": [
         fill("a", begin="0001-0000000000001-")
     ],
+    "kvd.features.backup.archive.version_1._LINK": [
+        fill("1"),
+        fill("a", begin="1-1-1-"),
+    ],
+    "kvd.features.backup.archive.version_1._TIMELINE": [
+        fill("a", begin="20260101T000000Z-")
+    ],
     "kvd.features.backup.archive.timelines._OLD_TIMELINE": [
         fill("a", begin="20260101T000000Z-")
     ],

@@ -7,7 +7,6 @@ import sys
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from urllib.parse import quote
-from zlib import crc32
 
 import pytest
 
@@ -31,9 +30,6 @@ from kvd.replica.apply.request import (
 from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
 from kvd.replica.storage.directory_identity import DirectoryIdentity
 from kvd.replica.storage.records import (
-    RANDOM_BYTES,
-    SEGMENT_HEADER_BYTES,
-    SEGMENT_MAGIC,
     RaftStateRecord,
     SnapshotReference,
 )
@@ -371,18 +367,6 @@ def no_snapshot_from_leader(site):
 def snapshot_beyond_wal(site):
     site.run_once()
     site.write_junk_snapshot(index=1000)
-
-
-@row("A WAL that a build before kvd 1.0.0 wrote last")
-def version_1_wal(site):
-    site.interrupt_first_start({})
-    (segment,) = site.wal.glob("*.wal")
-    # Version 1 has no random bytes before the header's CRC.
-    header = bytearray(segment.read_bytes()[: SEGMENT_HEADER_BYTES - RANDOM_BYTES - 4])
-    header[len(SEGMENT_MAGIC)] = 1
-    segment.write_bytes(header + crc32(header).to_bytes(4, "little"))
-    for marker in site.wal.glob("*.tmp"):
-        marker.unlink()
 
 
 @row("A full disk")

@@ -39,6 +39,7 @@ from kvd.features.backup.archive.replay import (
 from kvd.features.backup.archive.retries import RetryingStore
 from kvd.features.backup.archive.stores import open_store
 from kvd.features.backup.archive.timelines import archive_exists, format_time
+from kvd.features.backup.archive.version_1 import Version1Adapter
 from kvd.features.backup.directory.data_dir_copy import create_data_dir_from_snapshot
 from kvd.features.backup.directory.origin import Origin, describe_origin, read_origin
 from kvd.features.backup.restore.etcd_snapshot import load_etcd_snapshot
@@ -104,7 +105,8 @@ class Source:
         return store
 
     def _open(self, url: str) -> RetryingStore:
-        return RetryingStore(EncryptingStore(open_store(url), self.key), self.notify)
+        store = EncryptingStore(open_store(url), self.key)
+        return RetryingStore(Version1Adapter(store), self.notify)
 
 
 @attrs.frozen

@@ -244,7 +244,7 @@ def versions(machine):
 
 
 @pytest.mark.source_only("patches compiled code")
-def test_version_1_segments_that_kvd_1_0_has_sealed_are_recovered(monkeypatch):
+def test_sealed_version_1_segments_are_recovered(monkeypatch):
     machine = version_1_wal(monkeypatch, segment_bytes=1)
     machine.save(state(commit=6), entries(7, 7))
     assert versions(machine) == [1] * 6 + [2]
@@ -253,14 +253,13 @@ def test_version_1_segments_that_kvd_1_0_has_sealed_are_recovered(monkeypatch):
 
 
 @pytest.mark.source_only("patches compiled code")
-def test_wal_that_kvd_1_0_has_never_opened_is_rejected_and_left_unchanged(monkeypatch):
+def test_last_segment_of_version_1_is_sealed_and_followed_by_a_new_one(monkeypatch):
     machine = version_1_wal(monkeypatch)
-    before = list(map(machine.bytes_of, machine.segments()))
-    error = startup_error(machine)
-    assert "start the member once with kvd 1.0.0" in str(error)
-    # Autopilot would set the data aside after corruption, or an error in one file.
-    assert (type(error), error.path) == (StorageError, DATA_DIR)
-    assert list(map(machine.bytes_of, machine.segments())) == before
+    machine.reopen()
+    assert versions(machine) == [1, 2]
+    machine.save(state(commit=6), entries(7, 7))
+    machine.reopen()
+    assert indexes(machine) == list(range(1, 8))
 
 
 @pytest.mark.source_only("patches compiled code")
