@@ -91,13 +91,13 @@ def _has_default_data_dir(given: Mapping[str, Setting]) -> bool:
 def _former_data_dir(
     given: Mapping[str, Setting], environ: Mapping[str, str], *, is_embedded: bool
 ) -> str:
-    """Return the directory that kvd 2.0 used instead of the configured one, if any."""
+    """Return a default directory that may have data despite these settings, or ""."""
     if "data-dir" not in given:
-        # An embedded member's default did not depend on its name.
+        # An embedded member's data can be in default.kvd, whatever its name.
         return _DEFAULTS.data_dir if is_embedded else ""
     if given["data-dir"].flag or environ.get("KVD_DATA_DIR"):
         return ""
-    # The image's default overrode the configuration file and ETCD_DATA_DIR.
+    # The data can be in the image's default, despite the file and ETCD_DATA_DIR.
     return environ.get(f"{DEFAULT_PREFIX}DATA_DIR", "")
 
 

@@ -77,12 +77,12 @@ def test_explicit_http_url_is_kept_despite_tls_options():
 
 
 @pytest.mark.parametrize("source", ["file", "etcd"])
-def test_data_that_the_2_0_image_misplaced_is_not_silently_left_behind(source):
+def test_data_in_the_images_default_directory_is_not_silently_left_behind(source):
     with pytest.raises(ConfigError, match=f"set data-dir to {DATA_DIR}"):
         load_in_image(used=[DATA_DIR], **SOURCES[source])
     load_in_image(used=[DATA_DIR, "/own"], **SOURCES[source])
 
 
 @pytest.mark.parametrize("source", ["kvd", "flag"])
-def test_data_dir_that_the_2_0_image_honored_may_be_empty(source):
+def test_data_dir_from_a_flag_or_kvds_own_variable_may_be_empty(source):
     assert load_in_image(used=[DATA_DIR], **SOURCES[source]).config.data_dir == "/own"
