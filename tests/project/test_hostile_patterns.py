@@ -47,6 +47,11 @@ WORST = {
         *(b"a://" + option(unit, "%") for unit in ("a", "a.", "/%41")),
     ],
     "kvd.health.disk._OCTAL_ESCAPE": [option("\\00", "!")],
+    "kvd.frontend.v3.gateway.json_body._DECIMAL": [fill("1"), fill("1", "x", "1.")],
+    "kvd.net.client_core._DENIAL_REASON": [
+        fill(": the v2 user "),
+        fill(': the role "'),
+    ],
     "kvd.net.client_core._BASIC_CHALLENGE": [
         option(unit, "!") for unit in (" ", ", ", ",basi")
     ],
@@ -88,6 +93,7 @@ WORST = {
         fill("a", begin="20260101T000000Z-")
     ],
     "kvd.server.options.sources._SERVICE_LINK": [option("A_SERVICE_PORT_")],
+    "kvd.base.mount_table._ESCAPE": [fill("\\040"), fill("\\04")],
     "kvd.features.backup.directory.rotation._TIMESTAMP_NAME": [fill("0")],
     "kvd.net.client_core._LOOPBACK_HOST": [option("127.", "!"), option("0.", "!")],
     "kvd.net.client_core._URL_PATTERN": [option("a", "#"), option("/a", "#")],
@@ -165,7 +171,7 @@ WORST = {
         option("1", "m"),
         option("1.1m"),
     ],
-    "kvd.net.tls.material._PEM_LINE": [
+    "kvd.net.pem._MARKER": [
         fill("-"),
         fill("-----BEGIN "),
         fill("-----BEGIN A"),
