@@ -18,6 +18,7 @@ HEAVY = [
     "OpenSSL",
     "cryptography",
     "asyncio",
+    "jinja2",
 ]
 PROGRAM = f"""
 import io, sys
@@ -54,6 +55,12 @@ def test_basic_kvctl_commands_avoid_slow_imports(line):
         check=True,
     )
     assert done.stdout.strip() == ""
+
+
+def test_only_render_imports_jinja2():
+    words = ["--endpoints", "unix:///none", "apply", "/none", "/a/"]
+    loaded = subprocess.check_output([sys.executable, "-c", PROGRAM, *words], text=True)
+    assert "twisted" in loaded and "jinja2" not in loaded
 
 
 def test_modules_on_the_list_of_slow_imports_exist_and_can_be_imported():

@@ -53,12 +53,12 @@ class Renderer:
             if self._output.update(self._template.render(keys)):
                 path = self._output.path
                 self._context.warn(f"kvctl: wrote {path} at revision {revision}")
-        except CommandError:
+        except CommandError as first:
             # An outage must not hold back the reload of the last good file.
             try:
                 self._reload()
-            except CommandError as error:
-                self._context.warn(f"kvctl: {error.text}")
+            except CommandError as second:
+                first.text += f"; also, {second.text}"
             raise
         self._reload()
 

@@ -88,6 +88,7 @@ def test_failed_reload_keeps_the_new_file_and_is_repeated_by_the_next_run(render
 def test_owed_reload_runs_during_an_outage(transfers, render):
     render("--reload", "false")
     transfers.member.stop()
+    assert "; also, --reload failed" in render("--reload", "false").err
     assert render("--reload", "touch loaded").status != 0
     assert (OUT.read_text(), files()) == ("1 2", ["loaded", "out.conf"])
 
