@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -32,6 +33,11 @@ def run(context: Context) -> int:
     ordered = not (context.is_set("unordered") or context.is_set("dry-run"))
     with open_export(context, context.args[0], "nothing was imported") as export:
         file, header, count = export
+        if api == "3" and header.prefix.endswith("/") and prefix[-1:].isalnum():
+            raise CommandError(
+                f"nothing was imported: {header.prefix}KEY would become {prefix}KEY",
+                hint=f"pass --prefix {shlex.quote(prefix + '/')}",
+            )
         end = connect_end(context)
         importer = Importer(
             clients=end.clients,

@@ -82,6 +82,15 @@ def test_lossy_and_prefix_flags_write_all_keys_under_the_prefix(transfers, given
     assert transfers.tree().keys() - {top} == {f"{top}/{name}" for name in names}
 
 
+def test_v3_prefix_that_would_run_into_the_names_is_rejected(transfers):
+    file = export_file(v2_record("/p/a", b"1"), prefix="/p/", api="3")
+    assert (
+        transfers.run("--api 3 import - --prefix /q", file).hint == "pass --prefix /q/"
+    )
+    assert transfers.run("--api 3 import - --prefix q:", file).status == 0
+    assert transfers.v3_values() == {b"q:a": b"1"}
+
+
 def test_dry_run_reports_outcomes_without_writing(transfers):
     transfers.put("/p/a", "other")
     result = transfers.run("import - --dry-run", FILE)
