@@ -10,6 +10,7 @@ import subprocess
 import attrs
 import pytest
 
+from tests.integration.conftest import require
 from tests.support.docs_runner import needs_clients
 from tests.support.pages import (
     NOT_TYPED,
@@ -22,6 +23,7 @@ from tests.support.pages import (
     stray_commands,
     unused_code_blocks,
 )
+from tests.support.servers import missing_tools
 
 pytestmark = pytest.mark.slow
 
@@ -178,6 +180,8 @@ def test_make_test_target_runs_linters_type_checks_and_all_test_suites():
 @pytest.mark.parametrize(("document", "chapter"), FOLLOWED)
 def test_documented_commands_produce_documented_output(reader, document, chapter):
     needs_clients()
+    if any(command.startswith("nginx") for _, command in commands(document)):
+        require(not missing_tools("nginx"), "nginx")
     reader.follow(steps(document, chapter))
 
 
