@@ -56,6 +56,7 @@ class Output:
         :raises CommandError: if the old file was kept.
         """
         real = os.path.realpath(self.path)
+        was_owed = os.path.exists(_marker_of(real))
         try:
             old = os.stat(real) if os.path.lexists(real) else None
             if old is not None and not stat.S_ISREG(old.st_mode):
@@ -72,6 +73,10 @@ class Output:
             ) as write:
                 write(content)
         except OSError as error:
+            if error.filename2 == real and not was_owed:
+                # The rename has failed, so there is nothing new to load.
+                with suppress(OSError):
+                    os.remove(_marker_of(real))
             # Only the rename reveals a file that is mounted from the same file system.
             is_mounted = error.errno == errno.EBUSY
             reason = _MOUNT_POINT if is_mounted else error_text(error)

@@ -42,6 +42,12 @@ def fail_with(number):
     return fail
 
 
+def rename_unless_mounted(_disk, old, new):
+    if Path(new).name == OUT.name:
+        raise OSError(errno.EBUSY, "Device or resource busy", old, None, new)
+    os.rename(old, new)
+
+
 def test_all_prefixes_are_read_in_one_request(transfers, render):
     assert render().status == 0
     assert [request.target for request in transfers.sent] == ["/v3/kv/txn"]
@@ -134,7 +140,7 @@ def test_access_control_list_is_kept(render, monkeypatch):
     [
         (os, "fchown", fail_with(errno.EPERM), "cannot be kept"),
         (os.path, "ismount", lambda _: True, "mount its directory"),
-        (output.RealDisk, "rename", fail_with(errno.EBUSY), "mount its directory"),
+        (output.RealDisk, "rename", rename_unless_mounted, "mount its directory"),
         (output.RealDisk, "create", fail_with(errno.ENOSPC), "no space"),
     ],
     ids=["owner", "mount point", "bind mount", "full disk"],
@@ -144,7 +150,7 @@ def test_file_that_cannot_be_replaced_is_kept(
 ):
     OUT.write_text("old")
     monkeypatch.setattr(owner, name, replacement)
-    result = render()
+    result = render("--reload", "touch loaded")
     assert (result.status, message in result.err) == (1, True)
     assert (OUT.read_text(), files()) == ("old", ["out.conf"])
 
