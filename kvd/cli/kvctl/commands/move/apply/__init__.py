@@ -1,1 +1,5 @@
-"""``kvctl apply``: makes a prefix equal to a directory or an export, atomically."""
+"""
+``kvctl apply``: makes a prefix equal to a directory or an export, atomically.
+
+This package may import its parent's modules, and whatever those may import.
+"""
