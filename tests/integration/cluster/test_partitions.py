@@ -65,7 +65,7 @@ class Cluster:
 
     def get(self, number, key, where=None, quorum=False):
         address = "127.0.0.1" if where is not None else f"10.10.0.{number}"
-        query = "?quorum=true" if quorum else ""
+        query = "" if quorum else "?quorum=false"
         status, body = self.lan.curl(
             where or self.lan.switch, f"http://{address}:2379/v2/keys{key}{query}"
         )
@@ -114,7 +114,7 @@ def guide(started):
 
 def term_seen_by(guide, number):
     _, body = guide.lan.curl(
-        guide.lan.host(number), "http://127.0.0.1:2379/v2/keys/", "-i"
+        guide.lan.host(number), "http://127.0.0.1:2379/v2/keys/?quorum=false", "-i"
     )
     return next(line for line in body.splitlines() if "X-Raft-Term" in line)
 
@@ -161,7 +161,7 @@ def test_partitioned_leader_is_replaced_and_catches_up(guide):
     for number in others:
         assert guide.put(number, f"/during/{number}", "2") == 201
         assert guide.get(number, "/before", quorum=True) == "1"
-    # The isolated member serves stale reads, but no writes or quorum reads.
+    # The isolated member serves local reads, but no writes or default reads.
     assert guide.get(leader, "/before", where=here) == "1"
     assert guide.put(leader, "/lost", "x", where=here) in (500, 503)
     assert guide.get(leader, "/before", where=here, quorum=True) in (500, 503)

@@ -169,7 +169,7 @@ def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
     with pytest.raises(ConnectionClosed):
         stream.read_chunk()
     for _ in range(6):
-        assert proxy.fetch("/v2/keys/a")[0] == 200
+        assert proxy.fetch("/v2/keys/a?quorum=false")[0] == 200
     # Writes fail only during an election.
     until(lambda: put(proxy, "/b", 2) in {200, 201}, proxy.log_tail)
     written = json.loads(proxy.fetch("/v2/keys/b?quorum=true")[2])

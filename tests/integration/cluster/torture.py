@@ -354,7 +354,7 @@ def tree(server: Server) -> tuple[int, dict[str, dict]]:
     """The etcd index and all leaves of one member, by key."""
     connection = HTTPConnection(HOST, server.port, timeout=WAIT_TIMEOUT_SECONDS)
     with contextlib.closing(connection):
-        connection.request("GET", "/v2/keys/?recursive=true&sorted=true")
+        connection.request("GET", "/v2/keys/?recursive=true&sorted=true&quorum=false")
         response = connection.getresponse()
         body = json.loads(response.read())
     leaves: dict[str, dict] = {}
