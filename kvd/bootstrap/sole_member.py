@@ -18,7 +18,7 @@ from twisted.logger import Logger
 
 from kvd.config import Config
 from kvd.errors import ExpectedByPeer
-from kvd.net.client_core import is_loopback_url
+from kvd.net.endpoint import is_loopback_url
 from kvd.replica.transport.commands import ConnectionPurpose
 from kvd.replica.transport.inbound_connection import HelloFields
 from kvd.replica.transport.settings import PeerSettings

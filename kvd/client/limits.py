@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from kvd.client.validation import checked
-from kvd.net.client_core import PROBE_SECONDS
+from kvd.net.retry_rules import PROBE_SECONDS
 
 
 @checked

@@ -15,7 +15,7 @@ from zope.interface import implementer
 from kvd.base.reactor import Reactor
 from kvd.client.tls import TLS, ClientTlsPolicy
 from kvd.client.validation import check
-from kvd.net.client_core import Endpoint, parse_endpoint
+from kvd.net.endpoint import Endpoint, parse_endpoint
 from kvd.net.hosts import HostEndpoint
 
 

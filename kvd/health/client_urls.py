@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Final
 
 from kvd.health.member import Member
-from kvd.net.client_core import is_remote_loopback, parse_endpoint
+from kvd.net.endpoint import is_remote_loopback, parse_endpoint
 
 # Other loopback addresses, such as 127.0.0.2, can each have a member of their own.
 _LOCALHOST_ALIASES: Final = frozenset({"127.0.0.1", "::1", "0.0.0.0", "::"})  # noqa: S104 -- only compared

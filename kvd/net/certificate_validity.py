@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from cryptography import x509
 
-from kvd.net.client_core import CERTIFICATE_WARN_DAYS
+from kvd.net.client_protocol import CERTIFICATE_WARN_DAYS
 
 _LAST_PART_OF_LIFETIME: Final = 0.2
 

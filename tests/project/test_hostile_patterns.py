@@ -48,11 +48,11 @@ WORST = {
     ],
     "kvd.health.disk._OCTAL_ESCAPE": [option("\\00", "!")],
     "kvd.frontend.v3.gateway.json_body._DECIMAL": [fill("1"), fill("1", "x", "1.")],
-    "kvd.net.client_core._DENIAL_REASON": [
+    "kvd.net.client_protocol._DENIAL_REASON": [
         fill(": the v2 user "),
         fill(': the role "'),
     ],
-    "kvd.net.client_core._BASIC_CHALLENGE": [
+    "kvd.net.client_protocol._BASIC_CHALLENGE": [
         option(unit, "!") for unit in (" ", ", ", ",basi")
     ],
     "kvd.features.backup.archive.encryption._KEY": [fill("a")],
@@ -95,8 +95,8 @@ WORST = {
     "kvd.server.options.sources._SERVICE_LINK": [option("A_SERVICE_PORT_")],
     "kvd.base.mount_table._ESCAPE": [fill("\\040"), fill("\\04")],
     "kvd.features.backup.directory.rotation._TIMESTAMP_NAME": [fill("0")],
-    "kvd.net.client_core._LOOPBACK_HOST": [option("127.", "!"), option("0.", "!")],
-    "kvd.net.client_core._URL_PATTERN": [option("a", "#"), option("/a", "#")],
+    "kvd.net.endpoint._LOOPBACK_HOST": [option("127.", "!"), option("0.", "!")],
+    "kvd.net.endpoint._URL_PATTERN": [option("a", "#"), option("/a", "#")],
     "kvd.bootstrap.discovery.registry._DIGITS": [fill("0")],
     "kvd.base.gocompat.strings._BAD_ESCAPE": [fill("%41"), fill("%4", "1")],
     "kvd.base.gocompat.strings._MEDIA_PARAMETER": [

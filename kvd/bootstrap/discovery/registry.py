@@ -39,7 +39,8 @@ from kvd.bootstrap.discovery.transport import (
 from kvd.client import ClientError, CompareFailed, KeysError, Limits, v2, v3
 from kvd.client.retries import is_no_response_error
 from kvd.config import Config
-from kvd.net.client_core import ErrorKind, error_kind, parse_endpoint
+from kvd.net.client_protocol import ErrorKind, error_kind
+from kvd.net.endpoint import parse_endpoint
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from kvd.client.limits import Limits
-from kvd.net.client_core import CLIENT_PORT, may_discover, parse_endpoint
+from kvd.net.endpoint import CLIENT_PORT, may_discover, parse_endpoint
 
 LOCAL_ENDPOINT: Final = f"127.0.0.1:{CLIENT_PORT}"
 """The default endpoint. It has no scheme, so that TLS settings select HTTPS."""

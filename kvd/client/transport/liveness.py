@@ -18,7 +18,7 @@ from kvd.client.errors import Attempt, LimitExceeded, NoResponse
 from kvd.client.limits import Limits
 from kvd.client.transport.failover import Failover
 from kvd.client.transport.http_transport import ClientRequest
-from kvd.net.client_core import HEARTBEAT_HEADER, HEARTBEAT_SECONDS
+from kvd.net.client_protocol import HEARTBEAT_HEADER, HEARTBEAT_SECONDS
 from kvd.net.http_client import ResponseLostError
 
 # Ignore the NOSPACE alarm: a full store still serves reads, watches and deletes.

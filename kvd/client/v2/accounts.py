@@ -21,7 +21,7 @@ from kvd.client.v2.parsers import (
 )
 from kvd.client.v2.values import Role, User
 from kvd.client.validation import checked
-from kvd.net.client_core import ErrorKind
+from kvd.net.client_protocol import ErrorKind
 
 _AUTH_ENABLE_PATH = "/v2/auth/enable"
 

@@ -6,7 +6,12 @@ from typing import Final
 
 from kvd.client.errors import RequestRejected
 from kvd.client.transport.http_transport import RawResponse
-from kvd.net.client_core import ErrorKind, error_kind, is_basic_challenge, parse_error
+from kvd.net.client_protocol import (
+    ErrorKind,
+    error_kind,
+    is_basic_challenge,
+    parse_error,
+)
 
 
 class Compacted(RequestRejected):

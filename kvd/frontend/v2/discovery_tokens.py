@@ -15,7 +15,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.errors import ErrorCode, RequestError, invariant
-from kvd.net.client_core import is_loopback_url
+from kvd.net.endpoint import is_loopback_url
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import (
     AnyResponse,

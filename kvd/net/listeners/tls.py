@@ -20,7 +20,7 @@ from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.certificate_validity import FileExpiry
-from kvd.net.client_core import CERTIFICATE_WARN_DAYS
+from kvd.net.client_protocol import CERTIFICATE_WARN_DAYS
 from kvd.net.hosts import CONNECT_SECONDS
 from kvd.net.listeners.listeners import endpoint
 from kvd.net.tls.certificates import BOTH, issue

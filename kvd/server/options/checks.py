@@ -19,7 +19,7 @@ from kvd.config.setting import Setting, format_problem
 from kvd.config.values import check_url
 from kvd.errors import ArchiveError
 from kvd.features.backup.archive.stores import open_store
-from kvd.net.client_core import parse_endpoint
+from kvd.net.endpoint import parse_endpoint
 from kvd.server.options.machine import Machine
 from kvd.server.options.schemes import scheme_problems
 

@@ -17,7 +17,8 @@ from kvd.cli.kvctl.connection.transport import (
 from kvd.cli.kvctl.errors import ErrorResponse
 from kvd.client import aio, sync
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied
-from kvd.net.client_core import credential_headers, parse_endpoint
+from kvd.net.client_protocol import credential_headers
+from kvd.net.endpoint import parse_endpoint
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.support.guarded_site import PASSWORDS, enable_auth, guarded_site
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until

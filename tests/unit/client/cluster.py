@@ -15,7 +15,7 @@ from twisted.web.iweb import UNKNOWN_LENGTH, IResponse
 from zope.interface import implementer
 
 from kvd.client.v2 import Client
-from kvd.net.client_core import PROBE_TARGET
+from kvd.net.retry_rules import PROBE_TARGET
 
 A, B, C = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3))
 

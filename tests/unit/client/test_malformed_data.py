@@ -5,7 +5,7 @@ import pytest
 from kvd.client import BadResponse, RequestRejected
 from kvd.client.recipes import ConfigWatcher, Queue
 from kvd.client.v3 import KeyValue
-from kvd.net.client_core import parse_error
+from kvd.net.client_protocol import parse_error
 from kvd.testing import InMemoryMember
 from tests.support.stack import TOO_DEEP, call_on_fixed_stack
 from tests.unit.client.cluster import FakeCluster, result

@@ -21,8 +21,8 @@ from kvd.embedding import remote_resource
 from kvd.embedding.remote import CHECK_SECONDS, LOG_INTERVAL_SECONDS
 from kvd.embedding.remote_messages import RESPONSE_HEADER_BYTES_MAX
 from kvd.embedding.web_requests import BACKLOG_BYTES_MAX
-from kvd.net.client_core import Verdict, classify_response
 from kvd.net.http.response_framing import encode_chunk, encode_rejection
+from kvd.net.retry_rules import Verdict, classify_response
 from tests.support.client_port import Port, parse_responses
 from tests.unit.embedding.mounted_helpers import Http2Client, Transport, _request
 

@@ -18,7 +18,7 @@ from kvd.cli.kvctl.errors import (
     CommandError,
     command_error,
 )
-from kvd.net.client_core import Endpoint, parse_endpoint
+from kvd.net.endpoint import Endpoint, parse_endpoint
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context

@@ -29,7 +29,7 @@ from kvd.health.histories import has_other_history
 from kvd.health.member import Member
 from kvd.health.observations import NOTHING, Metrics, Observation
 from kvd.health.survey import Survey, judge
-from kvd.net.client_core import Verdict
+from kvd.net.retry_rules import Verdict
 
 HEALTH_STATUSES: Final = frozenset({200, 503})
 _STORE_IS_FULL: Final = "ALARM NOSPACE"

@@ -28,16 +28,9 @@ from kvd.cli.kvctl.errors import (
     plain_message,
 )
 from kvd.health.client_urls import is_among
-from kvd.net.client_core import (
-    Endpoint,
-    ErrorKind,
-    Verdict,
-    backoff_seconds,
-    classify_response,
-    error_kinds,
-    may_discover,
-    parse_endpoint,
-)
+from kvd.net.client_protocol import ErrorKind, error_kinds
+from kvd.net.endpoint import Endpoint, may_discover, parse_endpoint
+from kvd.net.retry_rules import Verdict, backoff_seconds, classify_response
 
 ENDPOINTS_MAX: Final = 1024
 """Maximum number of endpoints, given or discovered."""
@@ -117,7 +110,7 @@ class Cluster:
         """
         Try each endpoint in order, and return the first final response.
 
-        :mod:`kvd.net.client_core` decides whether a request is sent again.
+        :mod:`kvd.net.retry_rules` decides whether a request is sent again.
 
         :param once: True if the request is not idempotent. It is not retried after an
             endpoint may have executed it.

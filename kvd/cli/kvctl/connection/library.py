@@ -40,7 +40,7 @@ from kvd.client import (
     RequestRejected,
 )
 from kvd.client.bridge.background import reactor_thread
-from kvd.net.client_core import error_kinds
+from kvd.net.client_protocol import error_kinds
 
 T = TypeVar("T")
 _CONNECT_ERROR: Final = re.compile(r"[A-Z][\w ]++: (\d++): ([\w ]++)\.")

@@ -11,7 +11,8 @@ from typing import Final
 
 from kvd.cli.kvctl.connection.transport import BlockingTransport, ClientRequest
 from kvd.cli.kvctl.errors import ClusterError
-from kvd.net.client_core import PROBE_SECONDS, PROBE_TARGET, Endpoint, passes_probe
+from kvd.net.endpoint import Endpoint
+from kvd.net.retry_rules import PROBE_SECONDS, PROBE_TARGET, passes_probe
 
 _LOCAL_TARGET: Final = "/version"
 # A member or its proxy can respond like this, but so can any web server.

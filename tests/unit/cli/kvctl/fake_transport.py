@@ -13,7 +13,7 @@ from kvd.cli.kvctl.connection.transport import EndpointResponse
 from kvd.cli.kvctl.errors import ClusterError, CommandError, command_error
 from kvd.cli.kvctl.program import parse
 from kvd.cli.kvctl.streams import Streams
-from kvd.net.client_core import parse_endpoint
+from kvd.net.endpoint import parse_endpoint
 
 URL = "http://m1:2379"
 

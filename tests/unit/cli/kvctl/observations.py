@@ -11,7 +11,7 @@ from kvd.cli.kvctl.connection.transport import EndpointResponse
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.health.member import Member
 from kvd.health.observations import Observation
-from kvd.net.client_core import parse_endpoint
+from kvd.net.endpoint import parse_endpoint
 
 
 def make_member(name, *, port=1, host="10.0.0.1", **more):

@@ -22,7 +22,7 @@ from kvd.cli.kvctl.errors import (
 )
 from kvd.cli.kvctl.streams import Streams
 from kvd.client import Attempt, NoResponse
-from kvd.net.client_core import ErrorKind
+from kvd.net.client_protocol import ErrorKind
 from tests.unit.cli.kvctl.fake_transport import Terminal
 
 

@@ -7,7 +7,7 @@ from twisted.internet.testing import MemoryReactorClock, StringTransport
 from kvd.client import TLS, Limits
 from kvd.client.tls import ClientTlsPolicy
 from kvd.client.transport.connections import ConnectionPool
-from kvd.net.client_core import parse_endpoint
+from kvd.net.endpoint import parse_endpoint
 
 
 class Wire:

@@ -21,7 +21,7 @@ from kvd.client.retries import is_no_response_error
 from kvd.client.v2 import Client, Unauthorized
 from kvd.client.v3 import Client as V3Client
 from kvd.client.v3 import PermissionDenied
-from kvd.net.client_core import ErrorKind, error_kind
+from kvd.net.client_protocol import ErrorKind, error_kind
 
 P = ParamSpec("P")
 T = TypeVar("T")

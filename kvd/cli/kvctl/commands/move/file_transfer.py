@@ -29,7 +29,7 @@ from kvd.cli.kvctl.errors import (
     command_error,
 )
 from kvd.client import ClientError
-from kvd.net.client_core import parse_endpoint
+from kvd.net.endpoint import parse_endpoint
 
 T = TypeVar("T")
 

@@ -12,7 +12,7 @@ from kvd.cli.kvctl.commands.move.extra_access import read_guest
 from kvd.cli.kvctl.commands.move.hidden_keys import NOT_SERVED, why_unlisted
 from kvd.cli.kvctl.errors import CommandError
 from kvd.client import RequestRejected
-from kvd.net.client_core import ErrorKind, error_kind
+from kvd.net.client_protocol import ErrorKind, error_kind
 
 
 @attrs.frozen

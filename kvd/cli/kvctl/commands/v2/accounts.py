@@ -14,7 +14,7 @@ from kvd.cli.kvctl.connection.failover import Cluster
 from kvd.cli.kvctl.connection.transport import JSON, ClientRequest, EndpointResponse
 from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.streams import prompt_password
-from kvd.net.client_core import ErrorKind, error_kinds
+from kvd.net.client_protocol import ErrorKind, error_kinds
 
 _NEW_PASSWORD: Final = "New password: "  # noqa: S105 -- a prompt
 _AUTH_ENABLE_PATH: Final = "/v2/auth/enable"

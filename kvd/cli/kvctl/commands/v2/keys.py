@@ -25,7 +25,7 @@ from kvd.cli.kvctl.errors import (
     command_error,
 )
 from kvd.errors import ErrorCode
-from kvd.net.client_core import Verdict
+from kvd.net.retry_rules import Verdict
 
 _LOCAL_HINT: Final = "--local reads a member's copy without a quorum, but may be stale"
 

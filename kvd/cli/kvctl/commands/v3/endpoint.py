@@ -19,7 +19,8 @@ from kvd.cli.kvctl.errors import (
     ErrorResponse,
 )
 from kvd.cli.kvctl.jobs import JobPool
-from kvd.net.client_core import ErrorKind, may_discover, parse_endpoint
+from kvd.net.client_protocol import ErrorKind
+from kvd.net.endpoint import may_discover, parse_endpoint
 
 _DEFAULT_ENDPOINT: Final = "127.0.0.1:2379"
 

@@ -30,7 +30,8 @@ from kvd.cli.kvctl.errors import (
     plain_message,
 )
 from kvd.cli.kvctl.watch_hook import run_for_change
-from kvd.net.client_core import error_kind, needs_login
+from kvd.net.client_protocol import error_kind
+from kvd.net.retry_rules import needs_login
 
 INTERRUPTED: Final = 5
 

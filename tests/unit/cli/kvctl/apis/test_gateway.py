@@ -9,7 +9,7 @@ import pytest
 from kvd.cli.kvctl.apis.gateway import BlockingGatewayClient
 from kvd.cli.kvctl.connection.failover import Cluster
 from kvd.cli.kvctl.errors import CommandError, EndpointFailed
-from kvd.net.client_core import parse_endpoint
+from kvd.net.endpoint import parse_endpoint
 from tests.unit.cli.kvctl.fake_transport import FakeTransport
 
 OLD = (401, {"message": "etcdserver: invalid auth token", "code": 16})

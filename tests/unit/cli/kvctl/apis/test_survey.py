@@ -12,7 +12,7 @@ from kvd.cli.kvctl.connection.failover import Cluster
 from kvd.cli.kvctl.errors import DEFAULT_ENDPOINTS, TimedOut
 from kvd.health.findings import Level
 from kvd.health.health import check_cluster, summarize_health
-from kvd.net.client_core import parse_endpoint
+from kvd.net.endpoint import parse_endpoint
 from tests.unit.cli.kvctl.observations import (
     LookupTransport,
     SynchronousJobs,

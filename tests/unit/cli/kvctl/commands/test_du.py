@@ -11,7 +11,7 @@ import pytest
 from kvd.cli.kvctl.commands.du.prefixes import SHARE_MIN, Usage, rank_prefixes
 from kvd.cli.kvctl.commands.du.scans import scan_v3, split_v2_nodes
 from kvd.cli.kvctl.errors import CommandError, InvalidResponse
-from kvd.net.client_core import ErrorKind
+from kvd.net.client_protocol import ErrorKind
 
 
 @pytest.mark.parametrize("seed", range(100))

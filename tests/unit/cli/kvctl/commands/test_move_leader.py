@@ -1,7 +1,7 @@
 """The requests of ``kvctl move-leader`` in cases that real members rarely produce."""
 
 from kvd.cli.kvctl.errors import EndpointFailed
-from kvd.net.client_core import Verdict
+from kvd.net.retry_rules import Verdict
 from tests.unit.cli.kvctl.fake_transport import URL, make_context, run, run_command
 
 TRANSFER = "/v3/maintenance/transfer-leadership"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvd.cli.kvctl.apis.v2_keys import escape_path
-from kvd.net.client_core import parse_endpoint
+from kvd.net.endpoint import parse_endpoint
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,8 @@ from kvd.cli.kvctl.errors import (
     EndpointFailed,
     InvalidResponse,
 )
-from kvd.net.client_core import Verdict, parse_endpoint
+from kvd.net.endpoint import parse_endpoint
+from kvd.net.retry_rules import Verdict
 from tests.unit.cli.kvctl.fake_transport import make_context, run_command
 
 TOTAL_SECONDS = 5.0

@@ -11,7 +11,7 @@ from kvd.cli.kvctl.connection.failover import Cluster
 from kvd.cli.kvctl.connection.probes import find_member
 from kvd.cli.kvctl.connection.transport import ClientRequest, EndpointResponse
 from kvd.cli.kvctl.errors import AllEndpointsFailed, TimedOut
-from kvd.net.client_core import parse_endpoint
+from kvd.net.endpoint import parse_endpoint
 
 PUT = ClientRequest("POST", "/v3/kv/put", b"{}")
 

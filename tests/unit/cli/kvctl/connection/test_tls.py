@@ -19,7 +19,8 @@ from kvd.cli.kvctl.connection.transport import (
     error_text,
 )
 from kvd.cli.kvctl.errors import CommandError, EndpointFailed
-from kvd.net.client_core import Verdict, parse_endpoint
+from kvd.net.endpoint import parse_endpoint
+from kvd.net.retry_rules import Verdict
 from kvd.net.tls.certificates import SERVER
 from tests.support.certificates import make_certificates
 from tests.unit.net.tls.helpers import Certificates

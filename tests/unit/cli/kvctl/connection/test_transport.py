@@ -16,7 +16,7 @@ from kvd.cli.kvctl.connection.transport import (
     curl_command,
 )
 from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
-from kvd.net.client_core import parse_endpoint
+from kvd.net.endpoint import parse_endpoint
 from tests.conformance.misbehaving import EVENT, misbehaving_server
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 

@@ -7,7 +7,7 @@ import pytest
 from kvd.cli.kvctl.apis.v2_keys import KeysResponse, V2Node, response_json
 from kvd.cli.kvctl.commands.v2.watch import run_on_each_change
 from kvd.cli.kvctl.errors import AllEndpointsFailed, EndpointFailed
-from kvd.net.client_core import Verdict
+from kvd.net.retry_rules import Verdict
 from tests.unit.cli.kvctl.fake_transport import URL, make_context, run, run_command
 
 FILE = {

@@ -10,7 +10,7 @@ from kvd.cli.kvctl.apis.gateway import prefix_range_end
 from kvd.cli.kvctl.commands.v3.listing import DEPTH_MAX, build_tree, scan_prefix
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.tree import draw_tree
-from kvd.net.client_core import ErrorKind
+from kvd.net.client_protocol import ErrorKind
 
 
 def kvs(*keys, value="1"):
