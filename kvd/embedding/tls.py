@@ -38,8 +38,6 @@ def tls_endpoint(reactor: Reactor, url: str, tls: TLS) -> IStreamClientEndpoint:
         needs no restart. While they are invalid, the previous ones remain in use.
     :raises TypeError: an argument has the wrong type.
     :raises ValueError: the URL, a certificate or the key is invalid.
-
-    .. versionadded:: 27.2.2
     """
     if not hasattr(reactor, "connectTCP"):
         raise TypeError(f"reactor must be a reactor, not {type(reactor).__name__}")

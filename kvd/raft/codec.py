@@ -77,10 +77,9 @@ _APPEND: Final = struct.Struct(">QQQI")
 _SINGLE_ENTRY_HEADER: Final = struct.Struct(">QIB")
 _COUNT: Final = struct.Struct(">I")
 
-# Ends a Propose that is bound to a term. kvd 1.0 would ignore the term, but it rejects
-# a message with trailing bytes.
+# Ends a Propose that is bound to a term.
 _BOUND_MARKER: Final = b"\x01"
-# Takes its place in a resent Propose. kvd 2.0 might append that twice, but rejects it.
+# Takes its place in a resent Propose, which the leader must not append twice.
 _RESENT_MARKER: Final = b"\x02"
 
 _KINDS: Final = tuple(EntryKind)

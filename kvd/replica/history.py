@@ -100,7 +100,7 @@ class HistoryCheck:
         """
         Compare a peer's history, and call :meth:`record_difference` if it differs.
 
-        :param theirs: None if the peer sent none, as releases up to 27.2.4 do.
+        :param theirs: None if the peer sent none, as in a rejection.
         :returns: the reason to reject the peer, or "".
         """
         if theirs is None or not self._own().differs_from(theirs):

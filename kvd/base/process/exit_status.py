@@ -22,8 +22,6 @@ class ExitStatus(int):
     would create a second cluster. Otherwise it is 1.
 
     :ivar reason: the cause, as in the server log.
-
-    .. versionadded:: 27.1
     """
 
     reason: str

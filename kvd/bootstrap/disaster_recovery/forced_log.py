@@ -155,7 +155,7 @@ def revision_bump_requests(
     """
     Return the Raft requests that bump the revisions of a single-member cluster.
 
-    Data written by an older kvd release first needs a higher feature level. The
+    Data at a low feature level first needs a higher one. The
     requests therefore also publish that level for the only member and raise the cluster
     to it, as the member would do after starting.
     """

@@ -63,7 +63,7 @@ class HighWaterMark:
             return cls()
         if last.machine == _ENTRY_NAME:
             fields = json.loads(last.body)
-            if fields.pop("may_be_older", False):  # written by kvd 2.0
+            if fields.pop("may_be_older", False):  # The time is only a bound.
                 fields["time_ns"] -= _UNKNOWN_AGE_NS
             return cls(**fields)
         # Spread a shorter burst over a whole second.

@@ -1,8 +1,8 @@
 """
 Distinguishes an idle watch from one whose connection or member has failed.
 
-kvd sends heartbeats on the watch's own connection. etcd and kvd 1.0 do not, so the
-client relies on TCP keepalive for their connections, and probes their health.
+kvd sends heartbeats on the watch's own connection. etcd does not, so the client
+relies on TCP keepalive for its connections, and probes its health.
 """
 
 from __future__ import annotations

@@ -93,7 +93,7 @@ def generate(
     os.makedirs(directory, mode=0o700, exist_ok=True)
     with files.locked():
         _check_ca(files, now, renew=renew)
-        # Earlier releases kept no record, so add their certificates to it.
+        # The record may lack certificates that are in the directory, so add them.
         issued = files.record(_ISSUED, files.client_certificates())
         withdrawn = [
             found for name in revoked for found in _certificates_of(name, files, issued)

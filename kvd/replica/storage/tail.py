@@ -21,9 +21,8 @@ from kvd.base.atomic_file import TEMPORARY
 SECTOR_BYTES: Final = 512
 """The smallest unit that a disk writes atomically."""
 
-# The name of the file that records the fsynced WAL position ends in .tmp to allow a
-# downgrade. kvd 1.0 deletes .tmp files from the WAL directory, but refuses to start if
-# it finds any other unknown file.
+# The file that records the fsynced WAL position. Its name ends in .tmp, but it is
+# permanent, and stored data directories have it under this name.
 _MARKER_SUFFIX: Final = ".seal" + TEMPORARY
 _MARKER_NAME: Final = re.compile(
     r"([0-9a-f]{16})-([0-9a-f]{16})" + re.escape(_MARKER_SUFFIX)

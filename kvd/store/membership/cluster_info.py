@@ -7,9 +7,8 @@ The encoding is JSON::
      "members": [record, ...]}
 
 ``members`` holds the member records (:mod:`kvd.store.membership.codec`), sorted by ID.
-It is empty until the member knows of any. ``index`` is the member's applied Raft index,
-which older releases omit. ``level`` is the cluster's feature level, and is omitted if
-it is 1.
+It is empty until the member knows of any. ``index`` is the member's applied Raft index.
+``level`` is the cluster's feature level, and is omitted if it is 1.
 
 The random IDs of the members' data directories are left out. Members use those IDs to
 recognize each other, so they must not be disclosed to just any peer.

@@ -515,7 +515,7 @@ class Accounts:
         """
         True if no user or role was ever created.
 
-        Snapshots then omit the auth data, which keeps them readable by older releases.
+        Snapshots then omit the auth data, as they must below its feature level.
         """
         return self.revision == 1
 

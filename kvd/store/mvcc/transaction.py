@@ -411,8 +411,8 @@ def _compare_succeeds(compare: Compare, records: Sequence[bytes | None]) -> bool
     if target == _VALUE:
         return _value_compare_succeeds(compare.value, operator, records)
     # An unknown compare target is not an error: the key's mod revision is then compared
-    # with the request's ``lease`` field. Earlier releases behave this way, and all
-    # members must reach the same result.
+    # with the request's ``lease`` field. Stored logs can have such entries, and a
+    # replay must reach the same result.
     field, read = _NUMBERS.get(target, ("lease", mod_revision_of))
     number: int = getattr(compare, field)
     for record in records:

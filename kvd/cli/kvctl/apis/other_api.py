@@ -22,7 +22,7 @@ def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
     Say how to read a missing key or directory if the other API has it, or return "".
 
     This costs two requests. Scripts therefore get the hint only if they rely on the
-    default API version, which was v2 in kvctl 1.0, and send no password.
+    default API version, and send no password.
     """
     may_be_outdated = context.uses_default_api and not cluster.transport.auth
     is_wanted = may_be_outdated or context.streams.err.isatty()

@@ -71,7 +71,7 @@ def _send(context: Context, request: ClientRequest) -> EndpointResponse:
     if response.status != 200:
         advice = {
             401: "; pass --user",
-            404: "; this needs kvd 2.0 or later. For etcd, use etcdctl snapshot save",
+            404: "; for etcd, use etcdctl snapshot save",
         }
         reason = response.body.decode(errors="replace").strip()
         raise CommandError(f"{reason}{advice.get(response.status, '')}")

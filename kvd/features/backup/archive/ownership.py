@@ -271,7 +271,7 @@ class Tenure:
         deadline = clock.seconds() + _FEATURE_LEVEL_SECONDS
         while self._source.cluster.feature_level < ARCHIVE_CLAIMS:
             if clock.seconds() >= deadline:
-                raise ArchiveError("it starts once all members run kvd 2.0.0 or later")
+                raise ArchiveError("it starts once the feature level has risen")
             await deferLater(clock, 0.05)
             self._check_term()
         found = await self.call(partial(_survey, self._store))

@@ -1,7 +1,7 @@
 """
 Records which directory a backup was copied from, in its file ``member/origin``.
 
-The file is optional. Earlier releases neither write nor read it.
+The file is optional: a backup without it has an unknown origin.
 """
 
 from __future__ import annotations

@@ -75,7 +75,7 @@ class SimpleTokens:
         secret = "".join([_LETTERS[number] for number in numbers])
         issue = IssueTokenRequest(user=principal.user, secret=_hash_secret(secret))
         if self._context.store.feature_level < HASHED_TOKENS:
-            issue.secret = secret  # kvd 1.0 would accept the hash as the token.
+            issue.secret = secret  # Entries below that level have no hash.
         caller = Caller()
         caller.principal = principal
         done = await propose(self._context.proposer, caller, issue)
