@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from kvd.errors import RequestError, Unavailable
-from kvd.frontend.client_port import ClientPort
+from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.v2.key_params import read_params
 from kvd.frontend.v2.key_responses import (
     KeyResponses,
@@ -24,20 +25,24 @@ class ExportApi:
 
     Applications rely on the names of hidden keys being unlisted, so only those who may
     take a backup, which has the same keys, may list them.
+
+    :param is_from_root: returns whether a request may take a backup.
     """
 
-    def __init__(self, port: ClientPort) -> None:
-        self._port = port
-        self._member = port.member
-        self._cluster_id = f"{port.member.node.cluster_id:x}"
-        self._responses = KeyResponses(port.member, port.scheduler)
+    def __init__(
+        self, member: MemberContext, is_from_root: Callable[[Request], Awaitable[bool]]
+    ) -> None:
+        self._member = member
+        self._is_from_root = is_from_root
+        self._cluster_id = f"{member.node.cluster_id:x}"
+        self._responses = KeyResponses(member, member.admission.scheduler)
 
     async def handle(self, request: Request) -> AnyResponse:
         """Serve a linearizable read of a path below :data:`PREFIX`."""
         path = request.path.removeprefix(PREFIX).removesuffix("/") or "/"
         try:
             await self._member.node.read_index()
-            if not await self._port.is_from_root(request):
+            if not await self._is_from_root(request):
                 return json_error(401, "listing hidden keys needs the root role")
             recursive = read_params(request).recursive
             event = self._member.v2.get(
