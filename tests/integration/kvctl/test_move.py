@@ -215,6 +215,9 @@ def test_move_between_tls_clusters_with_auth_keeps_the_passwords_of_restored_use
             flags = ["--delete-others", "--when-equal", "--quiet=3s", "--no-hidden"]
             for end, (_, ca, user) in (("from", sides[source]), ("to", sides[target])):
                 flags += [f"--{end}-cacert={ca}", f"--{end}-user={user}"]
+            # etcd's v2 keys are open, and the restore has raised kvd's revision.
+            if target is old:
+                flags += ["--allow-open-target", "--allow-lower-revision"]
             ends = sides[source][0], sides[target][0]
             with moving(tmp_path, *ends, *flags) as (process, log):
                 assert process.wait(WAIT_TIMEOUT_SECONDS) == 0, log()
@@ -271,8 +274,8 @@ def test_keys_of_a_protected_etcd_do_not_move_to_an_open_cluster(
         move = [*KVCTL, "move", f"--from={old.url}", "--from-user=root:old"]
         move += [f"--to={new.url}", "--when-equal", "--quiet=0s"]
         done = run(*move)
-        assert (done.returncode, stored_keys(new)) == (1, {}), done.stderr
-        assert "--allow-open-target" in done.stderr
+        assert done.returncode == 1 and "--allow-open-target" in done.stderr
+        assert "kvs" not in call_v3(new, "kv/range", key="AA==", range_end="AA==")
         assert run(*move, "--allow-open-target").returncode == 0
         assert call_v3(new, "kv/range", key="c2VjcmV0")["count"] == "1"
     finally:
