@@ -46,7 +46,7 @@ def is_request_allowed(
     access: KeyAccess, by: V2Identity, method: str, path: str, params: KeyParams
 ) -> bool:
     """Return whether a user may make a request for a path."""
-    if _is_watch(method, params):
+    if params.wait and not params.quorum:  # As in etcd, a quorum read does not wait.
         return access.may_watch(by, path, recursive=params.recursive)
     if method in {"GET", "HEAD"}:
         return access.may_get(by, path)
@@ -78,7 +78,7 @@ def describe_denial(
         # Only etcd's rule objects, which compares the path as the client has sent it.
         return f"{needs} the pattern {_quote(path + '*')}"
     prefix = f"the prefix {_quote(prefix_of(path))}"
-    if method == "POST" or (params.recursive and _is_watch(method, params)):
+    if method == "POST" or (params.recursive and params.wait):
         return f"{needs} {prefix}"
     return f"{needs} the key {_quote(path)}, or for {prefix} if that is a directory"
 
@@ -99,8 +99,3 @@ def store_operation_for(method: str, params: KeyParams) -> Op:
 
 def _quote(path: str) -> str:
     return quote_name(encode_text(path))
-
-
-def _is_watch(method: str, params: KeyParams) -> bool:
-    # As in etcd, a quorum read ignores the parameter ``wait``.
-    return method == "GET" and params.wait and not params.quorum
