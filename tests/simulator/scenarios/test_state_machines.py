@@ -182,7 +182,7 @@ def test_enabling_auth_leaves_all_members_with_identical_state():
     scenario.change_auth(
         leader, PutRole("guest", revoke=Permissions(("/*",), ("/*",))), root
     )
-    rejected = scenario.begin(leader, Op.SET, "/k", "v")
+    rejected = scenario.begin(leader, Op.SET, "/k", "v", by=V2Identity())
     ann = V2Identity("ann", leader.auth.index)
     written = scenario.begin(leader, Op.SET, "/mine/k", "v", by=ann)
     scenario.until(lambda: rejected and written)

@@ -76,10 +76,10 @@ def test_requests_sharing_a_password_check_are_each_charged_to_their_own_client(
     scheduler, flows = port.admission.scheduler, []
     execute = port.site._keys._authorize
 
-    def authorize(principal, request, parsed):
+    def authorize(principal, request, *others):
         flows.append(scheduler.current is request.client.flow)
         scheduler.since -= QUANTUM_SECONDS
-        return execute(principal, request, parsed)
+        return execute(principal, request, *others)
 
     port.site._keys._authorize = authorize
     sign_in_together(port, 5)
