@@ -282,7 +282,6 @@ MISREAD_WRITES = {
     "JSON sent as a form": ("PUT", b'{"value": "new"}', FORM_TYPE),
     "two bytes of text": ("PUT", b"42", "text/plain"),
     "no field name": ("PUT", b"new", FORM_TYPE),
-    "no field name, in order": ("POST", b"new", FORM_TYPE),
     "another field name": ("PUT", b"val=new&ttl=5", FORM_TYPE),
     "capital letter": ("PUT", b"Value=new", FORM_TYPE),
     "long text": ("PUT", b"value=" + LONG, "text/plain"),
@@ -323,6 +322,10 @@ def test_write_that_cannot_be_stored_as_meant_is_rejected(port, name, chunked):
 )
 def test_write_that_loses_nothing_is_accepted(port, line, body, kind, stored, chunked):
     assert write(port, line, body, kind, chunked=chunked) == (200, stored)
+
+
+def test_in_order_key_without_a_value_field_is_rejected(port):
+    assert validation_error(port, "POST", "", "new") == (210, NO_VALUE)
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST"])
