@@ -1,4 +1,4 @@
-"""v2 TTLs: etcd's 64-bit expiration arithmetic, and an index of expiring nodes."""
+"""v2 TTLs: expiration times, and an index of expiring nodes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from kvd.base.sorted_map import SortedMap
 from kvd.store.v2.tree import path_bytes
 
 SECOND_NS = 1_000_000_000
-_TWO_64 = 1 << 64
 _TWO_63 = 1 << 63
 # When a node is created or set, an expiration before 2000-01-01 UTC means permanent.
 EARLIEST_NS = 946_684_800 * SECOND_NS
@@ -19,24 +18,17 @@ PATH_COPIES: Final = 3
 """How many copies of a directory's path :class:`ExpiryIndex` can hold."""
 
 
-def _to_int64(number: int) -> int:
-    """Wrap an integer to the signed 64-bit range, as Go's int64 does."""
-    return (number + _TWO_63) % _TWO_64 - _TWO_63
-
-
 def expiration_from_ttl(now_ns: int, ttl_seconds: int) -> int | None:
     """
     Convert a TTL to the absolute expiration time that a v2 command carries.
 
-    TTLs beyond 292 years overflow, as in etcd. Set and create treat a result before the
-    year 2000 as permanent, whereas update and compareAndSwap take it literally. The
-    store makes that distinction when it applies the command.
-
-    :param ttl_seconds: 0..2^64-1.
-    :returns: signed 64-bit nanoseconds since the epoch. The time 0 becomes None,
-        because etcd cannot distinguish it from having no TTL.
+    :returns: nanoseconds since the epoch, or None for no expiration. That includes a
+        time after the year 2262, which does not fit in 64 bits. etcd lets it wrap into
+        the past, and may then delete the key at once. The time 0 becomes None too,
+        because a command cannot distinguish it from having no TTL.
     """
-    return _to_int64(now_ns + _to_int64(ttl_seconds * SECOND_NS)) or None
+    expiration_ns = now_ns + ttl_seconds * SECOND_NS
+    return expiration_ns if expiration_ns and expiration_ns < _TWO_63 else None
 
 
 def expiration_for_new_node(expiration_ns: int | None) -> int | None:

@@ -99,6 +99,13 @@ def test_ttl_of_any_size_is_accepted(port, ttl):
     assert port.request("PUT", "/v2/keys/a", f"ttl={ttl}").status == 201
 
 
+@pytest.mark.parametrize("fields", ["value=2", "prevExist=true", "refresh=true"])
+def test_ttl_that_is_too_large_to_store_never_expires(port, fields):
+    port.request("PUT", "/v2/keys/a", "value=1&ttl=5")
+    assert port.request("PUT", "/v2/keys/a", f"{fields}&ttl={2**63 - 1}").status == 200
+    assert not port.v2.has_ttl("/a")
+
+
 def test_successful_response_has_etcds_headers(port):
     response = port.request("PUT", "/v2/keys/a", "value=1")
     assert [name for name, _ in response.headers[3:]] == [

@@ -119,16 +119,14 @@ def test_strings_with_lone_unicode_surrogates_can_be_encoded():
     [
         (0, NOW),
         (1, NOW + SECOND),
-        (2**64 - 1, NOW - SECOND),  # acts as -1
-        (18_446_744_073, NOW + 18_446_744_073 * SECOND - 2**64),
-        (9_223_372_036, NOW + 9_223_372_036 * SECOND - 2**64),
-        (2**63, NOW),  # 2^63 * 10^9 is a multiple of 2^64
+        ((2**63 - NOW) // SECOND, NOW + (2**63 - NOW) // SECOND * SECOND),
+        ((2**63 - NOW) // SECOND + 1, None),
+        (2**63 - 1, None),
+        (2**64 - 1, None),
     ],
 )
-def test_huge_ttl_overflows_the_same_way_as_in_etcds_go_code(ttl, expected):
-    """Each expected value was observed on etcd 3.4.23."""
+def test_ttl_that_ends_beyond_64_bits_means_no_expiration(ttl, expected):
     assert expiration_from_ttl(NOW, ttl) == expected
-    assert -(2**63) <= expected < 2**63
 
 
 def test_ttl_that_would_end_exactly_at_the_unix_epoch_means_no_expiration():
@@ -155,7 +153,7 @@ def test_reported_ttl_is_rounded_up_and_capped_at_its_maximum(left, expected):
 
 
 def test_expiration_before_the_year_2000_makes_a_set_or_created_key_permanent(subject):
-    wrapped = expiration_from_ttl(NOW, 9_223_372_036)
+    wrapped = NOW + 9_223_372_036 * SECOND - 2**64  # as older log entries have it
     assert expiration_for_new_node(wrapped) is None
     assert expiration_for_new_node(946_684_800 * SECOND) == 946_684_800 * SECOND
     assert expiration_for_new_node(None) is None
