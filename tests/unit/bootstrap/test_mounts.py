@@ -6,9 +6,12 @@ import shutil
 from types import SimpleNamespace
 
 import pytest
+from twisted.internet.testing import MemoryReactorClock
 
 from kvd.bootstrap.mounts import MountCheck, find_notes_directory
+from kvd.config import Config
 from kvd.errors import ConfigError
+from kvd.server.service import KvdService
 
 
 class Machine:
@@ -193,3 +196,9 @@ def test_member_that_has_changed_its_user_leaves_other_homes_alone(monkeypatch):
     other = os.geteuid() + 1
     monkeypatch.setattr(os, "geteuid", lambda: other)
     assert find_notes_directory() is None
+
+
+def test_embedded_member_keeps_no_notes(homes):
+    config = Config(data_dir=str(homes / "data"))
+    service = KvdService(reactor=MemoryReactorClock(), config=config)
+    assert service._create_mount_check() == MountCheck(config.data_dir, None)
