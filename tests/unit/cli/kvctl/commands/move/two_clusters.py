@@ -39,7 +39,12 @@ class Cluster:
     def values_by_key(self):
         """All keys of the v3 API, with their values as text."""
         found = self.result_of(self.v3.range(prefix("")))
-        return {kv.name: kv.text for kv in found.kvs}
+        return {
+            kv.key.decode(errors="surrogateescape"): kv.value.decode(
+                errors="surrogateescape"
+            )
+            for kv in found.kvs
+        }
 
     def tree(self):
         """Return all v2 keys with their values. A directory's value is None."""
