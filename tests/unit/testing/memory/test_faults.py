@@ -50,12 +50,12 @@ def test_isolated_member_serves_only_stale_reads(cluster):
     cluster.wait_for_leader(other_than=cut)
     now = cluster.result_of(majority.set("/a", "new"))
 
-    stale = cluster.result_of(alone.get("/a"))
+    stale = cluster.result_of(alone.get("/a", quorum=False))
     assert stale.node.value == "old"
     assert before.etcd_index <= stale.etcd_index < now.etcd_index
     assert cut.etcd_index < others[0].etcd_index
     with pytest.raises(NoResponse, match="timed out"):
-        cluster.result_of(alone.get("/a", quorum=True))
+        cluster.result_of(alone.get("/a"))
     with pytest.raises(NoResponse, match="no leader"):
         cluster.result_of(alone.set("/a", "nobody hears it"))
 
