@@ -7,6 +7,7 @@ during them. SIGINT is reset to its default action first, to avoid a traceback.
 
 from __future__ import annotations
 
+import gc
 import signal
 import sys
 
@@ -20,7 +21,10 @@ def main() -> None:
     hide_passwords(sys.orig_argv)
     from kvd.cli.kvctl import program  # noqa: PLC0415 -- see above
 
-    program.main()
+    try:
+        program.main()
+    finally:
+        gc.freeze()  # Or the interpreter would search all modules for cycles at exit.
 
 
 if __name__ == "__main__":
