@@ -86,5 +86,5 @@ def test_error_that_quotes_a_value_is_escaped(output):
 
 
 def test_hint_for_a_key_with_a_leading_dash_can_be_pasted(output):
-    both = {"header": {}, "node": {"key": "/-a b"}}
+    both = {"header": {}, "enabled": False, "node": {"key": "/-a b"}}
     assert output("get -- -a$b", Terminal(), both).endswith(" get -- '-a$b'\n")
