@@ -364,7 +364,7 @@ def test_slashes_in_the_discovery_url_path_are_normalized(url, path):
 
     registry = RegistryV2(Config(discovery=url), Clock(), Agent())
     Deferred.fromCoroutine(registry.cluster_size())
-    assert pending == [f"http://d{path}"]
+    assert pending == [f"http://d{path}?quorum=true"]
 
 
 def test_proxy_finds_the_members_without_registering_with_the_discovery_service(

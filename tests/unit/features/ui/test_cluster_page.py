@@ -341,7 +341,10 @@ def test_unstarted_member_with_a_malformed_host_can_be_shown():
 def test_expiring_certificate_of_a_member_produces_a_health_finding():
     pages = UiCluster()
     labels = (("file", "peer.pem"),)
-    pages.more_metrics[3] = {("kvd_certificate_days_left", labels): 12, ("kvd_certificate_renewal_due", labels): 1}
+    pages.more_metrics[3] = {
+        ("kvd_certificate_days_left", labels): 12,
+        ("kvd_certificate_renewal_due", labels): 1,
+    }
     assert titles(pages.get_cluster_page(1)) == ["m3: peer.pem expires in 12 days"]
 
 

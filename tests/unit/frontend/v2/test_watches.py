@@ -9,9 +9,10 @@ import weakref
 
 import pytest
 
+from kvd.frontend.v2.key_guard import EventScreen
 from kvd.frontend.v2.key_json import event_json_chunks
 from kvd.frontend.v2.watches import ChunkedEvent
-from kvd.store.v2.commands import Command, Op, encode_command
+from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from tests.support.admission import ticking_clock
 
 
@@ -600,6 +601,7 @@ def test_events_that_occur_before_the_response_headers_are_sent_are_not_lost(
         since=0,
         headers=lambda index: b"",
         has_heartbeats=False,
+        screen=EventScreen(port.site._keys._access, V2Identity(), "/a", False),
     )
     for number in range(events):
         port.request("PUT", "/v2/keys/a", f"value={number}")
