@@ -142,6 +142,8 @@ def _resolve(link: str, root: str) -> str:
     real = os.path.realpath(link, strict=True)
     if not PurePath(real).is_relative_to(root):
         raise _UnusableFile(f"it is a link to {real}, which is outside the source")
+    if ".git" in PurePath(real).relative_to(root).parts:
+        raise _UnusableFile("it is a link into .git, which can hold credentials")
     return real
 
 

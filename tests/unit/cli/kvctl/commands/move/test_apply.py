@@ -151,6 +151,18 @@ def test_unusable_file_changes_nothing(transfers, directory, apply, make, reason
     assert f"{directory}/log/bad: " in result.err and reason in result.err
 
 
+@pytest.mark.parametrize(
+    ("link", "target"), [("log/bad", "../.git/config"), ("..data", ".git")]
+)
+def test_link_cannot_publish_git_credentials(transfers, directory, apply, link, target):
+    (directory / ".git").mkdir(exist_ok=True)
+    (directory / ".git/config").write_text("secret")
+    (directory / link).symlink_to(target)
+    result = apply("--diff")
+    assert (result.status, transfers.sent) == (1, [])
+    assert "link into .git" in result.err
+
+
 def test_unreadable_directory_changes_nothing(transfers, apply, monkeypatch):
     def scandir(path, real=os.scandir):
         if path.endswith("log"):
