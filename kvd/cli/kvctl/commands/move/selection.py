@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from http import HTTPStatus
 from typing import NamedTuple
 
@@ -13,6 +14,7 @@ from kvd.cli.kvctl.commands.move.v2_store import V2AsV3Store, V2Store, normalize
 from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.errors import CommandError
 from kvd.client import RequestRejected
+from kvd.client.v2 import KeyNotFound
 
 
 class StorePair(NamedTuple):
@@ -44,6 +46,7 @@ async def select_stores(
             raise CommandError(f"move: --v2-to-v3: {top} is not a directory")
         tree = V2AsV3Store(source, top, hidden)
         await _include_hidden_keys(context, source, tree)
+        await _require_named_keys(context, source)
         keys = V3Store(target, leases, top.rstrip("/").encode() + b"/")
         return {"2": StorePair(tree, keys)}
     only, selected = context.string_flag("only"), {}
@@ -75,6 +78,7 @@ async def _select_v2(
         source.report(f"{skipping.format('target')} and the source has no v2 keys")
         return None
     await _require_api("2", target, new)
+    await _require_named_keys(context, source, target)
     new.lists_hidden = old.lists_hidden and not await why_unlisted(target)
     return StorePair(old, new)
 
@@ -97,6 +101,24 @@ async def _include_hidden_keys(
             "--no-hidden",
         )
     source.report("the source lists no v2 keys; name any hidden ones with --hidden")
+
+
+async def _require_named_keys(context: Context, *clusters: ClusterClients) -> None:
+    """
+    Reject a misspelled ``--hidden``, which would leave the real key behind.
+
+    A resumed migration must be able to name a key that only the target still has.
+    """
+    for path in map(normalize_prefix, context.repeated_flag("hidden")):
+        for clients in clusters:
+            with suppress(KeyNotFound):
+                await clients.send(clients.v2.get, path)
+                break
+        else:
+            raise CommandError(
+                f"move: --hidden {path} does not exist, so nothing was written",
+                hint="correct the name, or omit it",
+            )
 
 
 async def _require_api(api: str, clients: ClusterClients, store: Store) -> None:

@@ -105,6 +105,20 @@ def test_named_hidden_keys_of_etcd_are_moved(clusters, flags, moved):
     assert all_keys(clusters.target) == [*moved, "/app/a"]
 
 
+@pytest.mark.parametrize("flags", ["", "--v2-to-v3 /app"])
+def test_misspelled_hidden_key_is_rejected(clusters, flags):
+    fill(clusters.source, *HIDDEN)
+    behave_like_etcd(clusters.source)
+    with pytest.raises(CommandError, match="/app/_kye does not exist"):
+        make_move(clusters, f"{flags} --hidden /app/_dir --hidden /app/_kye")
+
+
+def test_hidden_key_that_only_the_target_still_has_can_be_named(clusters):
+    fill(clusters.target, "/_top")
+    behave_like_etcd(clusters.source)
+    assert make_move(clusters, "--hidden /_top").migrators
+
+
 def test_etcd_without_v2_keys_needs_no_flag(clusters):
     behave_like_etcd(clusters.source)
     assert len(make_move(clusters, "").migrators) == 2
