@@ -153,6 +153,9 @@ def _copy_permissions(real: str, old: os.stat_result, temporary: str) -> None:
     # Another user of the directory could have replaced the file with a link.
     descriptor = os.open(temporary, os.O_RDONLY | os.O_NOFOLLOW)
     try:
+        # The directory's default ACL could admit users whom the old file did not.
+        if sys.platform == "linux" and _ACL in _extended_attributes(descriptor):
+            os.removexattr(descriptor, _ACL)
         os.fchown(descriptor, old.st_uid, old.st_gid)
         os.fchmod(descriptor, stat.S_IMODE(old.st_mode))
         # With an ACL, the mode's group bits are its mask, and not the group's access.
@@ -163,9 +166,9 @@ def _copy_permissions(real: str, old: os.stat_result, temporary: str) -> None:
         os.close(descriptor)
 
 
-def _extended_attributes(path: str) -> list[str]:
+def _extended_attributes(file: str | int) -> list[str]:
     try:
-        return os.listxattr(path)
+        return os.listxattr(file)
     except OSError as error:
         if error.errno != errno.ENOTSUP:
             raise

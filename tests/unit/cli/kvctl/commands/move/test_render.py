@@ -129,10 +129,24 @@ def test_access_control_list_is_kept(render, monkeypatch):
     acl, copied = struct.pack("<I", 2), []
     OUT.write_text("old")
     monkeypatch.setattr(os, "listxattr", lambda _: ["system.posix_acl_access"])
+    monkeypatch.setattr(os, "removexattr", lambda *_: None)
     monkeypatch.setattr(os, "getxattr", lambda *_: acl)
     monkeypatch.setattr(os, "setxattr", lambda _, *pair: copied.append(pair))
     assert render().status == 0
     assert copied == [("system.posix_acl_access", acl)]
+
+
+def test_default_access_control_list_adds_no_readers(render, monkeypatch):
+    def list_attributes(file):
+        is_new = isinstance(file, int)
+        return ["system.posix_acl_access"] if is_new else []
+
+    removed = []
+    OUT.write_text("old")
+    monkeypatch.setattr(os, "listxattr", list_attributes)
+    monkeypatch.setattr(os, "removexattr", lambda _, name: removed.append(name))
+    assert render().status == 0
+    assert removed == ["system.posix_acl_access"]
 
 
 @pytest.mark.parametrize(
