@@ -8,11 +8,13 @@ message repeats one, because it may be secret.
 from __future__ import annotations
 
 import json
+import math
 import re
 import shlex
 import traceback
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import takewhile
 from typing import Any, Final, NoReturn
 
@@ -27,6 +29,8 @@ from kvd.cli.kvctl.errors import CommandError
 BYTES_MAX: Final = 4 << 20
 _NOT_IN_A_WORD: Final = re.compile(r"[^\w.\-:/@\[\]]")
 _FINAL_NEWLINE: Final = re.compile(r"\r?\n\Z")
+_BOM: Final = "\ufeff"
+"""An editor can add it to a file, which ``apply`` then stores exactly."""
 _TEMPLATE_FRAME: Final = "<template>"
 """The file name that Jinja2 gives to a template's frames in a traceback."""
 _REQUIRED: Final = object()
@@ -139,14 +143,21 @@ class Template:
             raise CommandError(f"{where}: {error}") from None
 
 
+class _Undefined(jinja2.StrictUndefined):
+    """Also fails inside a list or a mapping, which prints its items with ``repr``."""
+
+    def __repr__(self) -> str:
+        return str(self)
+
+
 class _Environment(ImmutableSandboxedEnvironment):
     """Jinja2, without the defaults that hide a mistake or vary between passes."""
 
     def __init__(self) -> None:
         super().__init__(
-            undefined=jinja2.StrictUndefined,
+            undefined=_Undefined,
             keep_trailing_newline=True,
-            finalize=_reject_function,
+            finalize=_require_value,
         )
         del self.filters["random"], self.globals["lipsum"]
         self.filters.update(
@@ -170,24 +181,29 @@ def _as_text(data: bytes) -> str:
     return data.decode("utf-8", "surrogateescape")
 
 
-def _reject_function(printed: object) -> object:
+def _require_value(printed: object) -> object:
     if callable(printed) and not isinstance(printed, jinja2.Undefined):
         raise CommandError("the expression is a function or a method, not a value")
+    if isinstance(printed, Iterator):
+        raise CommandError("the expression is an iterator; add the filter join or list")
     return printed
 
 
 def _to_int(value: str | float, *, base: int = 10) -> int:
     try:
-        return int(value, base) if isinstance(value, str) else int(value)
+        if isinstance(value, str):
+            return int(value.removeprefix(_BOM), base)
+        return int(value)
     except ValueError:
         raise CommandError("int: the value is not an integer") from None
 
 
 def _to_float(value: str | float) -> float:
-    try:
-        return float(value)
-    except ValueError:
-        raise CommandError("float: the value is not a number") from None
+    with suppress(ValueError):
+        number = float(str(value).removeprefix(_BOM))
+        if math.isfinite(number):
+            return number
+    raise CommandError("float: the value is not a number")
 
 
 def _from_json(value: object) -> object:
@@ -202,6 +218,11 @@ def _from_json(value: object) -> object:
 
 
 def _to_json(value: object, indent: int | None = None) -> str:
+    try:
+        # An undefined name raises its own error, and JSON cannot hold other bytes.
+        json.dumps(value, ensure_ascii=False, default=str).encode()
+    except UnicodeEncodeError:
+        raise CommandError("tojson: the value is not UTF-8") from None
     # Jinja2's own filter returns markup, which escapes any text that is added to it.
     return str(htmlsafe_json_dumps(value, sort_keys=True, indent=indent))
 
@@ -214,7 +235,7 @@ def _shell(value: object) -> str:
 
 
 def _word(value: object) -> str:
-    text = _FINAL_NEWLINE.sub("", str(value))
+    text = _FINAL_NEWLINE.sub("", str(value).removeprefix(_BOM))
     if found := _NOT_IN_A_WORD.search(text):
         raise CommandError(f"word: the value contains {found[0]!a}")
     if not text:
