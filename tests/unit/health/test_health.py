@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.health.health import check_cluster, summarize_health
+from kvd.health.health import check_cluster, may_be_electing, summarize_health
 from tests.unit.cli.kvctl.observations import (
     healthy_observation,
     make_member,
@@ -69,6 +69,12 @@ def cluster(size=3, *, silent=0, **last):
             {"up_seconds": 1, "leaderless_seconds": 1},
             "warning: This member has just started and is connecting to its peers.",
         ),
+        (
+            cluster(3, silent=2),
+            {"resumed_seconds": 1},
+            "warning: This member was paused and is reconnecting to its peers.",
+        ),
+        (cluster(3), {"resumed_seconds": 1}, "ok: All 3 members are healthy."),
         (
             cluster(3),
             {"leaderless_seconds": 1},
@@ -195,3 +201,22 @@ def test_summary_and_findings_agree_on_when_a_member_lags(lag, level, is_stored)
     ]
     assert summarize_health(members).level.value == level
     assert {found.level.value for found in check_cluster(members)} == {"ok", level}
+
+
+@pytest.mark.parametrize("trouble", [{"store_is_full": True}, {"metrics": FULL}])
+@pytest.mark.parametrize(("size", "is_last"), [(3, True), (5, False)])
+def test_other_trouble_does_not_hide_that_no_member_may_fail(trouble, size, is_last):
+    members = [observe("etcd-1", **trouble), *cluster(size, silent=1)[1:]]
+    assert ("Another failure" in summarize_health(members).advice) == is_last
+
+
+@pytest.mark.parametrize(("silent", "has_majority"), [(1, True), (2, False)])
+def test_only_a_missing_majority_is_advised_to_force_a_new_cluster(
+    silent, has_majority
+):
+    members = [
+        observe("etcd-1", healthy=False, leader=""),
+        *cluster(3, silent=silent)[1:],
+    ]
+    assert may_be_electing(members) == has_majority
+    assert ("force-new-cluster" in str(check_cluster(members))) != has_majority

@@ -1,14 +1,18 @@
-"""Tests for ``kvctl check`` when no member is reachable."""
+"""Tests for ``kvctl check`` without a running member."""
 
 from __future__ import annotations
 
 import json
 import socket
+from types import SimpleNamespace
 
 import pytest
 
 from kvd.cli.kvctl.commands.check import command
+from kvd.health import health
+from kvd.health.survey import Survey
 from tests.unit.cli.kvctl.conftest import run_kvctl
+from tests.unit.cli.kvctl.observations import healthy_observation
 
 UNREACHABLE = ("--endpoints", "http://127.0.0.1:1")
 
@@ -102,3 +106,19 @@ def test_default_output_is_plain_text_with_summary():
         "problem  quorum  http://127.0.0.1:1 is not responding"
     )
     assert result.out.endswith("0 ok, 0 warnings, 1 problem\n")
+
+
+@pytest.mark.parametrize("leaders", [["", "", "1"], ["1"]])
+def test_check_waits_for_an_election_in_progress(monkeypatch, leaders):
+    monkeypatch.setattr(command, "ELECTION_POLL_SECONDS", 0)
+    surveys = (Survey([healthy_observation("m1", leader=it)]) for it in leaders)
+    collector = SimpleNamespace(list_members=list, survey=lambda _: next(surveys))
+    (seen,) = command._survey_after_election(collector).observations
+    assert seen.leader == "1"
+
+
+def test_check_stops_waiting_for_an_election_that_takes_too_long(monkeypatch):
+    monkeypatch.setattr(health, "ELECTION_SECONDS", 0)
+    survey = Survey([healthy_observation("m1", leader="")])
+    collector = SimpleNamespace(list_members=list, survey=lambda _: survey)
+    assert command._survey_after_election(collector) is survey
