@@ -87,6 +87,15 @@ def unenforced_certificate_problems(
     is_ca_for_clients = not _first_https_url(config.listen_metrics_urls)
     if _checks_certificates(clients) or (clients.trusted_ca_file and is_ca_for_clients):
         yield from _plain_port_problems("client", config.client_urls, given)
+    is_checked = _checks_certificates(clients) or clients.requires_client_certificates
+    if clients.crl_file and _first_https_url(config.client_urls) and not is_checked:
+        yield format_problem(
+            given,
+            "trusted-ca-file",
+            "must be set together with client-crl-file, or a revoked client could "
+            "connect without its certificate",
+            source="client-crl-file",
+        )
     # Templates set the peers' options even for a sole member whose port is on loopback.
     # Their CA alone proves nothing, since it also verifies the peers that are dialed.
     if _checks_certificates(peers) and unauthenticated_peer_urls(config):

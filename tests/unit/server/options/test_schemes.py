@@ -127,6 +127,13 @@ def test_http_url_beside_an_https_one_causes_only_a_warning():
     )
 
 
+def test_revocation_list_is_rejected_unless_clients_need_a_certificate():
+    flags = (*CLIENT, ("auto-tls", "true"), ("client-crl-file", "crl.pem"))
+    (line,) = config_errors(*flags)
+    assert line.startswith("trusted-ca-file: must be set together with client-crl-file")
+    assert load_flags(*flags, ("trusted-ca-file", "ca.pem")).config.client_crl_file
+
+
 def test_tls_sections_of_a_config_file_are_read():
     file = b"""
 client-transport-security:
