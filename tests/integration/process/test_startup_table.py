@@ -216,6 +216,21 @@ def row(finding):
     return register
 
 
+@row("A misspelled option that would protect it")
+def misspelled_protection(site):
+    site.options["root-passwords-file"] = "password"
+
+
+@row("A list of allowed names that has only commas")
+def empty_list_of_names(site):
+    site.options["client-cert-allowed-cn"] = ","
+
+
+@row("Options that check certificates, on a port without TLS")
+def certificates_without_tls(site):
+    site.options["client-transport-security"] = {"trusted-ca-file": "ca.pem"}
+
+
 @row("Data in a directory that the options hide")
 def hidden_data(site):
     del site.options["data-dir"]
