@@ -26,7 +26,7 @@ def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
     """
     may_be_outdated = context.uses_default_api and not cluster.transport.auth
     is_wanted = may_be_outdated or context.streams.err.isatty()
-    if not (is_wanted and _shares_permissions(cluster, key)):
+    if not (is_wanted and _shares_permissions(context, cluster, key)):
         return ""
     if not _count_keys(context, cluster, key):
         return ""
@@ -46,14 +46,18 @@ def warn_about_unexported_keys(context: Context, cluster: Cluster, prefix: str) 
         )
 
 
-def _shares_permissions(cluster: Cluster, key: str) -> bool:
+def _shares_permissions(context: Context, cluster: Cluster, key: str) -> bool:
     """
     Return whether a user who may read a key in one API may read it in the other.
 
     A denied request would appear in the server log, like an attempted intrusion.
     """
-    if cluster.transport.auth and not key.startswith("/"):
-        return False  # The path of a v2 key has a leading slash.
+    # The path of a v2 key has a leading slash. In the other direction, the prefix /d/
+    # permits a look at the missing v2 directory /d, but not at the v3 key /d.
+    is_same_grant = _other_api_version(context) == "2" and key.startswith("/")
+    has_credentials = cluster.transport.auth or context.string_flag("cert-file")
+    if has_credentials and not is_same_grant:
+        return False
     try:
         response = cluster.send(ClientRequest("GET", "/v2/auth/enable", anonymous=True))
         return parse_object(response.body).get("enabled") is False
