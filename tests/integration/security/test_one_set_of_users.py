@@ -55,6 +55,10 @@ def test_sixteen_commands_confine_three_services_in_both_apis(tmp_path):
                 assert status == (201 if user == owner else 401)
                 in_v3 = kvctl(user, "put", f"/{owner}/{user}", "1")
                 assert (in_v3.status == 0) == (user == owner)
+                reason = (
+                    f'"{user}" needs write permission for the key "/{owner}/{user}"'
+                )
+                assert (reason in in_v3.err) == (user != owner)
         assert member.fetch("/v2/keys/web/web")[0] == 401
     finally:
         kill_all([member])
