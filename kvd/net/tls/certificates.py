@@ -16,6 +16,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 SERVER: Final = (ExtendedKeyUsageOID.SERVER_AUTH,)
 CLIENT: Final = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 BOTH: Final = (*SERVER, *CLIENT)
+GENERATED_CA_NAME: Final = "kvd example CA"
+"""The common name of the CA that ``kvctl certificates`` creates."""
 # Certificates are backdated, so that a host with a slightly slow clock accepts them.
 _BACKDATED: Final = timedelta(minutes=5)
 

@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Final
 
 from cryptography import x509
+from cryptography.x509.oid import NameOID
 from OpenSSL import SSL, crypto
 
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.net.tls.certificate_names import (
     PARSE_ERRORS,
     NameKey,
+    certificate_hosts,
     display_name,
     dns_names,
     is_valid_for_host,
     normalize_name,
     read_common_name,
 )
+from kvd.net.tls.certificates import GENERATED_CA_NAME
 
 REVOKED: Final = "it has been revoked"
 UNTRUSTED_CA: Final = "it is signed by an untrusted CA"
@@ -145,6 +149,24 @@ def check_names(
         raise CertificateNotAllowed(
             f"the certificate is not valid for {expected}; it is valid for: {names}"
         )
+
+
+def check_not_for_a_client(leaf: x509.Certificate) -> None:
+    """
+    Keep the client certificates of ``kvctl certificates`` out of the peer port.
+
+    That command signs the certificates of members and clients with one CA, so trusting
+    the CA is not enough. Only those of members name hosts.
+
+    :raises CertificateNotAllowed: the certificate was generated for a client.
+    """
+    with suppress(*PARSE_ERRORS):
+        issuers = leaf.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
+        is_generated = [issuer.value for issuer in issuers] == [GENERATED_CA_NAME]
+        if is_generated and not certificate_hosts(leaf):
+            raise CertificateNotAllowed(
+                "the certificate is a client's; members and proxies must use peer.pem"
+            )
 
 
 def check_expiry(leaf: x509.Certificate | None, now: datetime) -> None:

@@ -24,7 +24,7 @@ from tests.unit.cli.kvctl.conftest import run_kvctl
 from tests.unit.net.tls.helpers import NOW, TlsSession
 
 
-def port(directory, name, **others):
+def port(directory, name, what="client", **others):
     def read(path):
         with open(path, "rb") as file:
             return file.read()
@@ -36,7 +36,7 @@ def port(directory, name, **others):
             trusted_ca_file=f"{directory}/ca.pem",
             **others,
         ),
-        what="client",
+        what=what,
         read_file=read,
         clock=Clock(),
         handshake_seconds=5,
@@ -56,6 +56,23 @@ def test_generated_certificates_complete_mutual_tls_handshakes(tmp_path):
     for name in os.listdir(directory):
         mode = os.stat(os.path.join(directory, name)).st_mode
         assert stat.S_IMODE(mode) == 0o600
+
+
+@pytest.mark.parametrize(
+    ("dialing", "rule", "is_accepted"),
+    [
+        ("peer", {}, True),
+        ("client-anna", {}, False),
+        ("client-anna", {"allowed_cn": ("kvd peer", "anna")}, True),
+    ],
+)
+def test_peer_port_accepts_a_generated_client_certificate_only_by_name(
+    tmp_path, dialing, rule, is_accepted
+):
+    make_certificates([str(tmp_path), "--client", "anna"])
+    accepting = port(tmp_path, "peer", what="peer", **rule)
+    meeting = TlsSession(accepting, port(tmp_path, dialing)).end()
+    assert bool(meeting.output) == is_accepted
 
 
 def test_renewing_and_revoking_certificates_leaves_unrelated_files_unchanged(
