@@ -39,6 +39,7 @@ from kvd.net.tls.certificate_names import certificate_hosts, read_common_name
 from kvd.net.tls.certificates import (
     BOTH,
     CLIENT,
+    GENERATED_CA_NAME,
     SERVER,
     CertificateWithKey,
     issue,
@@ -76,8 +77,9 @@ def generate(
     Create the missing or expired certificates in a directory, and rewrite the CRL.
 
     A revocation is permanent, and covers every certificate that the client has had. A
-    revoked client that is requested again gets a new certificate. The server and peer
-    certificates keep their existing hosts, and are reissued if a host is added.
+    revoked client that is requested again gets a new certificate, but not by a renewal.
+    The server and peer certificates keep their existing hosts, and are reissued if a
+    host is added.
 
     :param warn: receives each reason why the files may not work for all of ``days``.
     :returns: the names of the certificate and CRL files that were written.
@@ -93,6 +95,8 @@ def generate(
     os.makedirs(directory, mode=0o700, exist_ok=True)
     with files.locked():
         _check_ca(files, now, renew=renew)
+        if renew:
+            _check_not_revoked(files, set(clients).difference(revoked))
         # The record may lack certificates that are in the directory, so add them.
         issued = files.record(_ISSUED, files.client_certificates())
         withdrawn = [
@@ -100,7 +104,7 @@ def generate(
         ]
         files.write(".gitignore", b"*\n")
         authority = files.load_or_create(
-            "ca", partial(make_ca, "kvd example CA", now=now, days=_AUTHORITY_DAYS)
+            "ca", partial(make_ca, GENERATED_CA_NAME, now=now, days=_AUTHORITY_DAYS)
         )
         certificate = partial(issue, authority, now=now, days=days)
 
@@ -164,6 +168,22 @@ def _check_has_members(files: _CertificateDirectory, directory: str) -> None:
             f"found no member certificates to renew in {os.path.abspath(directory)}; "
             "name the directory that has ca.key and server.pem"
         )
+
+
+def _check_not_revoked(files: _CertificateDirectory, clients: Iterable[str]) -> None:
+    """:raises ValueError: a renewal would give a revoked client its access back."""
+    entries = [*files.record(_REVOKED, ()), *files.read_revocations()]
+    serial_numbers = {entry.serial_number for entry in entries}
+    for client in sorted(clients):
+        name = f"client-{client}"
+        if (
+            files.has_certificate(name)
+            and files.read_certificate(name).serial_number in serial_numbers
+        ):
+            raise ValueError(
+                f"{client} is revoked, so nothing was renewed; leave that client out, "
+                "or readmit it by requesting it without --renew"
+            )
 
 
 def _check_ca(files: _CertificateDirectory, now: datetime, *, renew: bool) -> None:

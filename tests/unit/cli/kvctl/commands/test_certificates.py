@@ -146,6 +146,22 @@ def test_rejected_command_changes_no_certificate_file(
     assert contents(tmp_path) == before
 
 
+@pytest.mark.parametrize("flag", ["--client", "--browser"])
+def test_renewal_does_not_readmit_a_revoked_client(tmp_path, flag):
+    certificates(tmp_path, "--client anna --client bert")
+    certificates(tmp_path, "--revoke anna")
+    before = contents(tmp_path)
+    result = run(f"certificates {tmp_path} --renew --client bert {flag} anna")
+    assert result.status == 1
+    assert "anna is revoked" in result.err
+    assert contents(tmp_path) == before
+
+    certificates(tmp_path, "--client anna")
+    certificates(tmp_path, f"--renew {flag} anna")
+    certificates(tmp_path, f"--renew --revoke anna {flag} anna")
+    assert read(tmp_path, "client-anna").serial_number not in revoked_serials(tmp_path)
+
+
 def test_certificates_of_a_replaced_ca_are_reissued_when_requested(tmp_path):
     certificates(tmp_path, "--client anna")
     for name in ("ca.pem", "ca.key"):
