@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from kvd.base.sorted_map import SortedMap
+from kvd.errors import ErrorCode, RequestError
 from kvd.store.v2.tree import path_bytes
 
 SECOND_NS = 1_000_000_000
@@ -24,11 +25,17 @@ def expiration_from_ttl(now_ns: int, ttl_seconds: int) -> int | None:
 
     :returns: nanoseconds since the epoch, or None for no expiration. That includes a
         time after the year 2262, which does not fit in 64 bits. etcd lets it wrap into
-        the past, and may then delete the key at once. The time 0 becomes None too,
-        because a command cannot distinguish it from having no TTL.
+        the past, and may then delete the key at once.
+    :raises RequestError: the clock has not been set, so the key would be permanent.
     """
+    if now_ns < EARLIEST_NS:
+        raise RequestError(
+            ErrorCode.INVALID_FIELD,
+            "a TTL needs the member's system clock, which is not set; set it, or use "
+            "another member",
+        )
     expiration_ns = now_ns + ttl_seconds * SECOND_NS
-    return expiration_ns if expiration_ns and expiration_ns < _TWO_63 else None
+    return expiration_ns if expiration_ns < _TWO_63 else None
 
 
 def expiration_for_new_node(expiration_ns: int | None) -> int | None:

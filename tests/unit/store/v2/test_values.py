@@ -129,8 +129,9 @@ def test_ttl_that_ends_beyond_64_bits_means_no_expiration(ttl, expected):
     assert expiration_from_ttl(NOW, ttl) == expected
 
 
-def test_ttl_that_would_end_exactly_at_the_unix_epoch_means_no_expiration():
-    assert expiration_from_ttl(-SECOND, 1) is None
+def test_ttl_is_rejected_while_the_clock_is_not_set():
+    with pytest.raises(RequestError, match="system clock"):
+        expiration_from_ttl(SECOND, 1)
 
 
 @pytest.mark.parametrize(
