@@ -7,7 +7,8 @@ from contextlib import suppress
 from typing import Final
 
 from kvd.client.limits import Limits
-from kvd.net.endpoint import CLIENT_PORT, may_discover, parse_endpoint
+from kvd.health.client_urls import is_among
+from kvd.net.endpoint import CLIENT_PORT, is_loopback_url, may_discover, parse_endpoint
 
 LOCAL_ENDPOINT: Final = f"127.0.0.1:{CLIENT_PORT}"
 """The default endpoint. It has no scheme, so that TLS settings select HTTPS."""
@@ -95,6 +96,11 @@ class Endpoints:
             for url in normalize_endpoints(urls)
             if may_discover(parse_endpoint(url), configured)
         ]
+        if not any(
+            is_among(url, found) for url in filter(is_loopback_url, self._order)
+        ):
+            # Behind a tunnel or a mapped port, the members' loopback is another one.
+            found = [url for url in found if not is_loopback_url(url)]
         kept = [url for url in self._order if url in (*found, *self._configured)]
         new = [url for url in found if url not in kept]
         self._order = (kept + new)[: self._max]

@@ -165,8 +165,8 @@ async def cluster_information(reactor, url):
     assert (await client.stats())["name"] == "alone"
     assert (await client.stats("leader"))["leader"] == member.id
     assert (await client.stats("store"))["getsSuccess"] >= 0
-    # The advertised URL is unreachable, which must not break the client.
-    assert len(await client.sync()) == 2
+    # The member advertises another loopback port, as if it were behind a tunnel.
+    assert await client.sync() == (url,)
     await client.set("/said", "1")
     assert (await client.get("/said", quorum=True)).endpoint == client.endpoints[0]
     await client.close()

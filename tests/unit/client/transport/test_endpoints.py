@@ -134,3 +134,24 @@ def test_remote_client_ignores_advertised_loopback_urls():
     remote = Endpoints("http://a:1", Limits())
     remote.replace_discovered_endpoints(["http://127.0.0.1:1", "http://b:1"])
     assert remote.in_retry_order == ("http://a:1", "http://b:1")
+
+
+@pytest.mark.parametrize(
+    ("configured", "discovered"),
+    [
+        ("http://127.0.0.1:9", ("http://b:1",)),
+        (
+            "http://127.0.0.1:1",
+            ("http://localhost:1", "http://localhost:2", "http://b:1"),
+        ),
+    ],
+    ids=["tunnel", "local member"],
+)
+def test_loopback_urls_are_discovered_only_through_a_local_member(
+    configured, discovered
+):
+    endpoints = Endpoints(configured, Limits())
+    endpoints.replace_discovered_endpoints(
+        ["http://localhost:1", "http://localhost:2", "http://b:1"]
+    )
+    assert endpoints.in_retry_order == (configured, *discovered)
