@@ -109,6 +109,16 @@ def test_reset_deletes_v3_keys_and_leases(member):
     assert "leases" not in call_v3(member, "lease/leases")
 
 
+def test_clear_deletes_hidden_v2_keys(member):
+    call_v2(member, "keys/_hidden", "PUT", b"value=1")
+
+    member.clear()
+
+    with pytest.raises(HTTPError, match="404") as missing:
+        value(member, "_hidden")
+    missing.value.close()
+
+
 def test_clear_deletes_a_key_whose_lease_is_shared(member):
     lease = call_v3(member, "lease/grant", TTL=600, shared=True)["ID"]
     call_v3(member, "kv/put", key="YQ==", lease=lease)
