@@ -73,6 +73,18 @@ class Streams(NamedTuple):
         _write_lines(self.err, lines)
         self.err.flush()
 
+    def print_error(self, text: str) -> None:
+        """
+        Write an error that may have several lines to standard error.
+
+        A line break may come from a name that the error quotes. A terminal therefore
+        gets the further lines indented, so that none can pass for a hint or a prompt.
+        """
+        first, *further = text.split("\n")
+        if self.err.isatty():
+            further = [f"  {line.removeprefix('  ')}" for line in further]
+        self.warn(first, *further)
+
 
 def _write_lines(stream: TextIO, lines: Iterable[str]) -> None:
     if stream.isatty():

@@ -31,6 +31,9 @@ def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
     if not _count_keys(context, cluster, key):
         return ""
     api = _other_api_version(context)
+    if not key.isprintable():
+        # A terminal would show the key escaped, and so a command for another key.
+        return f"this key exists in the v{api} API: use kvctl --api {api}"
     arguments = ["--", key] if key.startswith("-") else [key]
     command = shlex.join([context.path[-1] if api == "2" else "get", *arguments])
     return f"this key exists in the v{api} API: kvctl --api {api} {command}"

@@ -88,3 +88,15 @@ def test_error_that_quotes_a_value_is_escaped(output):
 def test_hint_for_a_key_with_a_leading_dash_can_be_pasted(output):
     both = {"header": {}, "enabled": False, "node": {"key": "/-a b"}}
     assert output("get -- -a$b", Terminal(), both).endswith(" get -- '-a$b'\n")
+
+
+def test_name_in_an_error_cannot_start_a_line_on_a_terminal(output):
+    error = {"message": "Role a\nhint: forged does not exist."}
+    shown = output("--api 2 --no-sync role get r", Terminal(), error, 404)
+    assert shown == "Error: Role a\n  hint: forged does not exist.\n"
+
+
+def test_hint_has_no_command_for_a_key_that_would_be_escaped(output):
+    both = {"header": {}, "enabled": False, "node": {"key": "/a\b"}}
+    shown = output("get /a\b", Terminal(), both)
+    assert shown.endswith("this key exists in the v2 API: use kvctl --api 2\n")
