@@ -20,6 +20,8 @@ from kvd.errors import ConfigError
 
 NULL: Final = "tag:yaml.org,2002:null"
 _DEPTH_MAX: Final = 8
+_ENCODINGS: Final = ("utf-8", "utf-8-sig", "utf-16")
+"""The encodings that libyaml reads. UTF-16 needs a byte order mark."""
 
 
 class _Position(Protocol):
@@ -94,6 +96,8 @@ def _is_lookalike(character: str) -> bool:
 def _describe_unreadable(data: bytes, offset: int) -> str:
     """Return ``:line:column: problem`` for a byte that libyaml rejected."""
     encoding = detect_encoding(data)
+    if encoding not in _ENCODINGS:
+        return f":1:1: found {encoding} text; save the file as UTF-8"
     before = data[:offset].decode(encoding, "ignore")
     try:
         found = describe_character(data.decode(encoding)[len(before)])

@@ -218,6 +218,14 @@ def test_syntax_error_does_not_blame_letters_comments_or_valid_tabs():
             b"a: 1\n\x01",
             "kvd.yml:2:1: YAML does not allow U+0001 (no visible character)",
         ),
+        (
+            "name: a".encode("utf-16-le"),
+            "kvd.yml:1:1: found utf-16-le text; save the file as UTF-8",
+        ),
+        (
+            "name: a".encode("utf-32"),
+            "kvd.yml:1:1: found utf-32 text; save the file as UTF-8",
+        ),
         (b"- a", "kvd.yml:1:1: expected a YAML mapping with lines such as name: value"),
         (
             b"text",
