@@ -130,6 +130,12 @@ def test_unit_keeps_its_record_of_mounts_outside_the_data_directory():
     )
 
 
+def test_logs_are_rotated_as_the_user_who_owns_their_directory():
+    user = unit_setting("kvd.service", "User")
+    rules = (DEPLOY / "debian/logrotate").read_text(encoding="utf-8")
+    assert f"    su {user} {user}" in rules.splitlines()
+
+
 def test_unit_reloads_with_nothing_but_a_shell():
     unit = (DEPLOY / "kvd.service").read_text(encoding="utf-8")
     (line,) = re.findall(r"ExecReload=(.*)", unit)
