@@ -78,7 +78,7 @@ class Standalone:
         self._pauses = GcPauseMonitor()
         self._trimmer = HeapTrimmer()
         self._prepared = False
-        self._hangups: list[Callable[[], None]] = [self._reopen_logs]
+        self._hangups: list[Callable[[], None]] = []
         self.iteration_times: Histogram | None = None
 
     def starting(self) -> None:
@@ -181,6 +181,10 @@ class Standalone:
     def serving(self) -> None:
         self._launcher.report_started()
         self._notify_supervisor("READY=1\nSTATUS=serving client requests")
+        if self._notify is not None:
+            # Until now, systemd has dropped each try-reload, such as that of logrotate
+            # at boot. The member would keep writing to a rotated file.
+            self._reload_files()
 
     def _notify_supervisor(self, message: str) -> None:
         if self._notify is None:
@@ -259,13 +263,16 @@ class Standalone:
     def _signal_received(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 -- signal handler signature
         self._reactor.callFromThread(partial(stop_reactor, self._reactor))
 
-    def _reopen_logs(self) -> None:
-        self._logs.reopen()
+    def _reload_files(self) -> None:
+        for callback in (self._logs.reopen, *self._hangups):
+            self._reactor.callFromThread(callback)
+
+    def _log_hangup(self) -> None:
         self._log.info(
             "received SIGHUP: reopening the log files and reloading the TLS files that "
             "are in use; any change to the configuration needs a restart"
         )
 
     def _sighup_received(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 -- signal handler signature
-        for callback in self._hangups:
-            self._reactor.callFromThread(callback)
+        self._reload_files()
+        self._reactor.callFromThread(self._log_hangup)

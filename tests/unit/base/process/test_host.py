@@ -45,6 +45,15 @@ def test_systemd_is_notified_of_what_startup_is_waiting_for_and_of_readiness():
     assert output == expected
 
 
+def test_logs_that_were_rotated_while_systemd_awaited_readiness_are_reopened():
+    logs, steps = Logs(publisher=LogPublisher()), []
+    logs.reopen = lambda: steps.append("log")
+    process = Standalone(FakeReactor(), logs=logs, notify=steps.append)
+    process.on_hangup(lambda: steps.append("audit log"))
+    process.serving()
+    assert steps == ["READY=1\nSTATUS=serving client requests", "log", "audit log"]
+
+
 def test_failure_to_notify_supervisor_only_logs_a_warning():
     def gone(words):
         raise FileNotFoundError(2, "no such file", "/run/notify")
