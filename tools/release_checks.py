@@ -164,6 +164,7 @@ CHECKS = (
         (
             *INTEGRATION_HELPERS,
             *("tests/integration/kvctl/test_move.py", "kvd/cli/kvctl/commands/move/*"),
+            "kvd/cli/kvctl/transfer/*",
         ),
     ),
     Check(

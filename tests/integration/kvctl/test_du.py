@@ -6,8 +6,8 @@ from base64 import b64encode
 
 import pytest
 
+from kvd.cli.kvctl.commands import export
 from kvd.cli.kvctl.commands.du.scans import PAGE_BYTES_MAX
-from kvd.cli.kvctl.commands.move import export_command
 from kvd.health.formatting import format_size
 from tests.integration.conftest import require
 from tests.support.polling import until
@@ -159,5 +159,5 @@ def test_export_says_what_to_do_if_its_revision_is_compacted(start, monkeypatch)
         call_v3(member, "kv/compaction", revision=3)
 
     # This is the export's only step between choosing its revision and reading it.
-    monkeypatch.setattr(export_command, "warn_about_unexported_keys", compact)
+    monkeypatch.setattr(export, "warn_about_unexported_keys", compact)
     assert "export smaller parts with --prefix" in kvctl(member, "export", "-").err

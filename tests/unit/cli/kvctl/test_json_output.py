@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.cli.kvctl.commands.move.conftest import transfers  # noqa: F401 -- a fixture
-from tests.unit.cli.kvctl.commands.move.files import export_file
+from tests.unit.cli.kvctl.commands.conftest import transfers  # noqa: F401 -- a fixture
 from tests.unit.cli.kvctl.conftest import all_commands, run_kvctl
+from tests.unit.cli.kvctl.transfer.files import export_file
 
 COMMANDS = {
     " ".join(words[1:]): command

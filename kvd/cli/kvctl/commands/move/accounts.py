@@ -5,8 +5,8 @@ from __future__ import annotations
 import secrets
 from typing import Final
 
-from kvd.cli.kvctl.commands.move.clients import ClusterClients, create_if_absent
 from kvd.cli.kvctl.commands.move.extra_access import restrict_guest
+from kvd.cli.kvctl.transfer.clients import ClusterClients, create_if_absent
 
 _PASSWORD_BYTES: Final = 24
 _ROOT: Final = "root"

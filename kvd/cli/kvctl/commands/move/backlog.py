@@ -14,9 +14,9 @@ from typing import Any, Final, TypeAlias, cast
 from twisted.internet.defer import Deferred, DeferredQueue, DeferredSemaphore
 from twisted.python.failure import Failure
 
-from kvd.cli.kvctl.commands.move.records import Record
-from kvd.cli.kvctl.commands.move.v2_store import V2Store
-from kvd.cli.kvctl.commands.move.v3_store import V3Store
+from kvd.cli.kvctl.transfer.records import Record
+from kvd.cli.kvctl.transfer.v2_store import V2Store
+from kvd.cli.kvctl.transfer.v3_store import V3Store
 from kvd.client.v2 import Watch
 from kvd.client.v3 import Watch as V3Watch
 

@@ -13,7 +13,6 @@ from kvd.cli.kvctl.apis.endpoints import (
     configured_endpoints,
 )
 from kvd.cli.kvctl.commands.move.accounts import copy_v2_accounts, copy_v3_accounts
-from kvd.cli.kvctl.commands.move.clients import LIMITS, ClusterClients, make_clients
 from kvd.cli.kvctl.commands.move.extra_access import warn_of_extra_access
 from kvd.cli.kvctl.commands.move.migration import Migration
 from kvd.cli.kvctl.commands.move.migrator import StoreMigrator
@@ -21,9 +20,7 @@ from kvd.cli.kvctl.commands.move.protection import (
     read_protection,
     require_equal_protection,
 )
-from kvd.cli.kvctl.commands.move.records import MARKER
 from kvd.cli.kvctl.commands.move.selection import StorePair, select_stores
-from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror
 from kvd.cli.kvctl.connection.library import (
     background_reactor,
     library_error,
@@ -34,6 +31,9 @@ from kvd.cli.kvctl.connection.tls import TlsFiles
 from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
 from kvd.cli.kvctl.progress import ProgressCallback, progress_bar
 from kvd.cli.kvctl.streams import read_credentials
+from kvd.cli.kvctl.transfer.clients import LIMITS, ClusterClients, make_clients
+from kvd.cli.kvctl.transfer.records import MARKER
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror
 from kvd.client import (
     ClientError,
     NoResponse,

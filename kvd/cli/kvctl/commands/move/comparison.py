@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from hashlib import blake2b
 from typing import Final
 
-from kvd.cli.kvctl.commands.move.records import Record
+from kvd.cli.kvctl.transfer.records import Record
 
 SUBTREES_MAX: Final = 50
 """

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.cli.kvctl.commands.move.clients import ClusterClients, create_if_absent
+from kvd.cli.kvctl.transfer.clients import ClusterClients, create_if_absent
 from kvd.client import ClientError
 from kvd.client.v2 import Role
 from kvd.store.mvcc.intervals import Interval, interval

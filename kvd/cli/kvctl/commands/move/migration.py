@@ -16,16 +16,16 @@ from twisted.internet.task import deferLater
 
 from kvd.base.completion import gather
 from kvd.base.timers import Timers
-from kvd.cli.kvctl.commands.move.clients import Reporter
 from kvd.cli.kvctl.commands.move.migrator import (
     LOWER_REVISION_HARM,
     REVISION_MARGIN,
     StoreMigrator,
 )
 from kvd.cli.kvctl.commands.move.switchover import Phase
-from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.progress import ProgressCallback
+from kvd.cli.kvctl.transfer.clients import Reporter
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 
 _TICK_SECONDS: Final = 0.5
 _REPORT_INTERVAL_SECONDS: Final = 5.0

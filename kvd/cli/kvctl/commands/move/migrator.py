@@ -15,14 +15,12 @@ from twisted.internet.task import deferLater
 
 from kvd.base.timers import Timers
 from kvd.cli.kvctl.commands.move.backlog import Backlog, BacklogReader, Store
-from kvd.cli.kvctl.commands.move.clients import run_concurrently
 from kvd.cli.kvctl.commands.move.comparison import (
     ComparisonReport,
     ProblemKeys,
     WriteBatch,
     join_by_key,
 )
-from kvd.cli.kvctl.commands.move.records import Record
 from kvd.cli.kvctl.commands.move.switchover import (
     ATTEMPTS_MAX,
     Phase,
@@ -30,9 +28,11 @@ from kvd.cli.kvctl.commands.move.switchover import (
     Switchover,
     WrittenKeys,
 )
-from kvd.cli.kvctl.commands.move.v2_store import V2AsV3Store
 from kvd.cli.kvctl.commands.move.write_order import ReplayedWrite, WriteOrder
 from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
+from kvd.cli.kvctl.transfer.clients import run_concurrently
+from kvd.cli.kvctl.transfer.records import Record
+from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store
 from kvd.client import ClientError, Closed, KeysError, RequestRejected
 from kvd.client.v2 import Unauthorized, Watch
 from kvd.client.v3 import AuthenticationFailed, PermissionDenied

@@ -7,10 +7,10 @@ from http import HTTPStatus
 
 import attrs
 
-from kvd.cli.kvctl.commands.move.clients import ClusterClients
 from kvd.cli.kvctl.commands.move.extra_access import read_guest
-from kvd.cli.kvctl.commands.move.hidden_keys import NOT_SERVED, why_unlisted
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.transfer.clients import ClusterClients
+from kvd.cli.kvctl.transfer.hidden_keys import NOT_SERVED, why_unlisted
 from kvd.client import RequestRejected
 from kvd.net.client_protocol import ErrorKind, error_kind
 

@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.commands.move.backlog import Store
-from kvd.cli.kvctl.commands.move.clients import ClusterClients
-from kvd.cli.kvctl.commands.move.hidden_keys import HiddenNames, why_unlisted
-from kvd.cli.kvctl.commands.move.v2_store import V2AsV3Store, V2Store, normalize_prefix
-from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.transfer.clients import ClusterClients
+from kvd.cli.kvctl.transfer.hidden_keys import HiddenNames, why_unlisted
+from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store, V2Store, normalize_prefix
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import RequestRejected
 from kvd.client.v2 import KeyNotFound
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import groupby
 from typing import Final, NamedTuple
 
-from kvd.cli.kvctl.commands.move.records import Record
+from kvd.cli.kvctl.transfer.records import Record
 
 _MISSING: Final = 0
 

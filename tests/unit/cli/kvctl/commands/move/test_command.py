@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.commands.move.clients import make_clients
 from kvd.cli.kvctl.commands.move.command import check_reachable
 from kvd.cli.kvctl.connection.tls import TlsFiles
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.transfer.clients import make_clients
 from kvd.testing import InMemoryMember
 from tests.unit.cli.kvctl.conftest import run_kvctl
 

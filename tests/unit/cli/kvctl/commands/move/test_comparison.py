@@ -10,7 +10,7 @@ from kvd.cli.kvctl.commands.move.comparison import (
     ComparisonReport,
     WriteBatch,
 )
-from kvd.cli.kvctl.commands.move.records import Record, Revisions
+from kvd.cli.kvctl.transfer.records import Record, Revisions
 
 
 @pytest.mark.parametrize(

@@ -13,11 +13,11 @@ from kvd.cli.kvctl.commands.move.protection import (
     require_equal_protection,
 )
 from kvd.cli.kvctl.commands.move.selection import select_stores
-from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror
 from kvd.client import RequestRejected
-from tests.unit.cli.kvctl.commands.move.files import enable_v3_auth
 from tests.unit.cli.kvctl.fake_transport import make_context
+from tests.unit.cli.kvctl.transfer.files import enable_v3_auth
 
 HIDDEN = ("/_top", "/app/_dir/_deep", "/app/_dir/x", "/app/_key")
 

@@ -9,19 +9,19 @@ import attrs
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.cli.kvctl.commands.move.clients import ClusterClients
 from kvd.cli.kvctl.commands.move.migration import Migration
 from kvd.cli.kvctl.commands.move.migrator import StoreMigrator
-from kvd.cli.kvctl.commands.move.v2_store import V2AsV3Store
-from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.transfer.clients import ClusterClients
+from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import Limits, RequestRejected
 from kvd.client.v3 import Delete, Put
 from kvd.testing.disk import SimulatedDisk
 from tests.support.sizes import sized
-from tests.unit.cli.kvctl.commands.move.files import store_old_bytes
 from tests.unit.cli.kvctl.commands.move.move_helpers import slow_down_reads
 from tests.unit.cli.kvctl.commands.move.two_clusters import Cluster, TwoClusters
+from tests.unit.cli.kvctl.transfer.files import store_old_bytes
 
 UNUSUAL_KEYS = {
     b"/a/\xff\x00": b"\x00\xff",

@@ -10,13 +10,13 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from kvd.cli.kvctl.commands.move import migration
-from kvd.cli.kvctl.commands.move.clients import try_import
 from kvd.cli.kvctl.commands.move.migration import Migration
 from kvd.cli.kvctl.commands.move.migrator import StoreMigrator
-from kvd.cli.kvctl.commands.move.records import MARKER
-from kvd.cli.kvctl.commands.move.v2_store import V2AsV3Store, V2Store
-from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.transfer.clients import try_import
+from kvd.cli.kvctl.transfer.records import MARKER
+from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store, V2Store
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import RequestRejected
 from kvd.client.v2 import EventIndexCleared, KeyNotFound
 from kvd.client.v3 import Compacted, Put, prefix

@@ -5,12 +5,12 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvd.cli.kvctl.commands.move.clients import LIMITS, ClusterClients
-from kvd.cli.kvctl.commands.move.hidden_keys import HiddenNames
 from kvd.cli.kvctl.commands.move.migration import Migration
 from kvd.cli.kvctl.commands.move.migrator import StoreMigrator
-from kvd.cli.kvctl.commands.move.v2_store import V2Store
-from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
+from kvd.cli.kvctl.transfer.clients import LIMITS, ClusterClients
+from kvd.cli.kvctl.transfer.hidden_keys import HiddenNames
+from kvd.cli.kvctl.transfer.v2_store import V2Store
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client.v3 import prefix
 from kvd.testing import InMemoryMember
 

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Final
 
-from kvd.cli.kvctl.commands.move.clients import ClusterClients
-from kvd.cli.kvctl.commands.move.records import MARKER
+from kvd.cli.kvctl.transfer.clients import ClusterClients
+from kvd.cli.kvctl.transfer.records import MARKER
 from kvd.client import KeysError, RequestRejected
 
 NOT_SERVED: Final = "the server cannot list them"

@@ -10,8 +10,6 @@ import attrs
 from kvd.cli.kvctl.apis.endpoints import tls_files
 from kvd.cli.kvctl.apis.gateway import LoginFailed, connect_gateway
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.commands.move.clients import LIMITS, ClusterClients, make_clients
-from kvd.cli.kvctl.commands.move.records import MARKER
 from kvd.cli.kvctl.connection.failover import Cluster
 from kvd.cli.kvctl.connection.library import (
     background_reactor,
@@ -28,6 +26,8 @@ from kvd.cli.kvctl.errors import (
     CommandError,
     command_error,
 )
+from kvd.cli.kvctl.transfer.clients import LIMITS, ClusterClients, make_clients
+from kvd.cli.kvctl.transfer.records import MARKER
 from kvd.client import ClientError
 from kvd.net.endpoint import parse_endpoint
 

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvd.cli.kvctl.commands.move.render import command
-from kvd.cli.kvctl.commands.move.render.schedule import Inbox, Schedule
+from kvd.cli.kvctl.commands.render import command
+from kvd.cli.kvctl.commands.render.schedule import Inbox, Schedule
 from kvd.client.v3 import Put
-from tests.unit.cli.kvctl.commands.move.files import enable_v3_auth
+from tests.unit.cli.kvctl.transfer.files import enable_v3_auth
 
 OUT, TEMPLATE = Path("out"), Path("template")
 STEP_SECONDS = 0.25

@@ -8,13 +8,13 @@ import os
 import pytest
 from twisted.internet.defer import Deferred
 
-from kvd.cli.kvctl.commands.move import export_command
-from kvd.cli.kvctl.commands.move.v2_store import normalize_prefix
+from kvd.cli.kvctl.commands import export
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.transfer.v2_store import normalize_prefix
 from kvd.client import Limits
 from kvd.client.v3 import Put
 from tests.support.fsyncs import not_durable, record_fsyncs
-from tests.unit.cli.kvctl.commands.move.files import enable_v3_auth, store_old_bytes
+from tests.unit.cli.kvctl.transfer.files import enable_v3_auth, store_old_bytes
 
 
 @pytest.fixture
@@ -158,7 +158,7 @@ def test_v3_pages_are_read_at_one_revision(transfers):
 def test_lease_ttls_are_cached_up_to_a_limit(
     transfers, monkeypatch, leases_max, queries
 ):
-    monkeypatch.setattr(export_command, "LEASES_MAX", leases_max)
+    monkeypatch.setattr(export, "LEASES_MAX", leases_max)
     for lease in (7, 8):
         transfers.result_of(transfers.v3.call("lease/grant", {"ID": lease, "TTL": 50}))
     for key, lease in zip("abcd", (7, 7, 8, 7), strict=True):

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 import shlex
 
-from kvd.cli.kvctl.commands.move.clients import LIMITS, ClusterClients
-from kvd.cli.kvctl.commands.move.file_transfer import ClusterEnd
-from kvd.cli.kvctl.commands.move.records import EndMarker, Header, Record, encode
 from kvd.cli.kvctl.connection.transport import EndpointResponse
+from kvd.cli.kvctl.transfer.clients import LIMITS, ClusterClients
+from kvd.cli.kvctl.transfer.file_transfer import ClusterEnd
+from kvd.cli.kvctl.transfer.records import EndMarker, Header, Record, encode
 from kvd.client.v2 import KeyNotFound
 from kvd.client.v3 import Put, prefix
 from kvd.store.v2.commands import Command, Op, encode_command

@@ -7,12 +7,12 @@ import os
 
 import pytest
 
-from kvd.cli.kvctl.commands.move.apply import plan, source
-from kvd.cli.kvctl.commands.move.records import Record
+from kvd.cli.kvctl.commands.apply import plan, source
+from kvd.cli.kvctl.transfer.records import Record
 from kvd.client import Attempt
 from kvd.client.errors import Unacknowledged
 from kvd.client.v3 import Client, Put
-from tests.unit.cli.kvctl.commands.move.files import export_file
+from tests.unit.cli.kvctl.transfer.files import export_file
 
 
 @pytest.fixture

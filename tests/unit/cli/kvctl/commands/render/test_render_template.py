@@ -7,7 +7,7 @@ import shlex
 
 import pytest
 
-from kvd.cli.kvctl.commands.move.render.template import Keys, Template
+from kvd.cli.kvctl.commands.render.template import Keys, Template
 from kvd.cli.kvctl.errors import CommandError
 
 HOSTILE = "a'b\"; $(c) `d` \\ {{ 1 + 1 }} <é>\n"

@@ -11,11 +11,11 @@ from typing import Final
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.apis.gateway import as_bytes
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.commands.move.apply.plan import Action, Applier, Change, Plan
-from kvd.cli.kvctl.commands.move.apply.source import read_source
-from kvd.cli.kvctl.commands.move.file_transfer import connect_end, require_final_slash
-from kvd.cli.kvctl.commands.move.records import encode_bytes_field
+from kvd.cli.kvctl.commands.apply.plan import Action, Applier, Change, Plan
+from kvd.cli.kvctl.commands.apply.source import read_source
 from kvd.cli.kvctl.errors import V3_BAD_ARGUMENTS, CommandError
+from kvd.cli.kvctl.transfer.file_transfer import connect_end, require_final_slash
+from kvd.cli.kvctl.transfer.records import encode_bytes_field
 
 _DIFF_HEADER_LINES: Final = 2
 

@@ -9,14 +9,15 @@ from typing import TypeAlias
 
 import attrs
 
-from kvd.cli.kvctl.commands.move.clients import (
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.transfer.clients import (
     ClusterClients,
     KeyFilter,
     run_concurrently,
     try_import,
 )
-from kvd.cli.kvctl.commands.move.hidden_keys import HiddenNames
-from kvd.cli.kvctl.commands.move.records import (
+from kvd.cli.kvctl.transfer.hidden_keys import HiddenNames
+from kvd.cli.kvctl.transfer.records import (
     MARKER,
     REPLACEMENT,
     Record,
@@ -24,7 +25,6 @@ from kvd.cli.kvctl.commands.move.records import (
     encode_with_replacement,
     record_of_v2_node,
 )
-from kvd.cli.kvctl.errors import CommandError
 from kvd.client import BadResponse, CompareFailed
 from kvd.client.v2 import (
     Event,

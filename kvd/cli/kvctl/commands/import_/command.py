@@ -8,16 +8,16 @@ from contextlib import contextmanager
 from typing import Final
 
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.commands.move.file_transfer import connect_end
-from kvd.cli.kvctl.commands.move.import_file import (
+from kvd.cli.kvctl.commands.import_.importer import Importer, ImportOutcome
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.progress import progress_bar
+from kvd.cli.kvctl.transfer.file_transfer import connect_end
+from kvd.cli.kvctl.transfer.import_file import (
     open_export,
     read_records,
     records_in_creation_order,
 )
-from kvd.cli.kvctl.commands.move.importer import Importer, ImportOutcome
-from kvd.cli.kvctl.commands.move.v2_store import normalize_prefix
-from kvd.cli.kvctl.errors import CommandError
-from kvd.cli.kvctl.progress import progress_bar
+from kvd.cli.kvctl.transfer.v2_store import normalize_prefix
 
 EXIT_INCOMPLETE: Final = 1
 

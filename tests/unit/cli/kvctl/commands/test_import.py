@@ -6,10 +6,10 @@ import os
 
 import pytest
 
-from kvd.cli.kvctl.commands.move.importer import NOTES_MAX
-from kvd.cli.kvctl.commands.move.records import Record, Revisions
+from kvd.cli.kvctl.commands.import_.importer import NOTES_MAX
+from kvd.cli.kvctl.transfer.records import Record, Revisions
 from kvd.client.v3 import prefix
-from tests.unit.cli.kvctl.commands.move.files import (
+from tests.unit.cli.kvctl.transfer.files import (
     export_file,
     store_old_bytes,
     v2_record,

@@ -1,5 +1,5 @@
 """
 ``kvctl apply``: makes a prefix equal to a directory or an export, atomically.
 
-This package may import its parent's modules, and whatever those may import.
+This package may import ``transfer`` and what lies below it, but no other command.
 """

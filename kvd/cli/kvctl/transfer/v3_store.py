@@ -9,14 +9,14 @@ from typing import Final, TypeVar
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.cli.kvctl.commands.move.clients import (
+from kvd.cli.kvctl.transfer.clients import (
     ClusterClients,
     KeyFilter,
     create_if_absent,
     run_concurrently,
     try_import,
 )
-from kvd.cli.kvctl.commands.move.records import (
+from kvd.cli.kvctl.transfer.records import (
     MARKER,
     Record,
     Revisions,

@@ -12,7 +12,9 @@ from typing import IO, BinaryIO, Final, NamedTuple, cast
 
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.commands.move.records import (
+from kvd.cli.kvctl.connection.transport import error_text
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.transfer.records import (
     LINE_CHARACTERS_MAX,
     EndMarker,
     Header,
@@ -20,8 +22,6 @@ from kvd.cli.kvctl.commands.move.records import (
     Record,
     decode,
 )
-from kvd.cli.kvctl.connection.transport import error_text
-from kvd.cli.kvctl.errors import CommandError
 
 PROBLEMS_MAX: Final = 20
 _UNDECODED_BYTE: Final = re.compile("[\udc80-\udcff]")

@@ -14,15 +14,15 @@ from kvd.base.disk import RealDisk
 from kvd.cli.kvctl.apis.gateway import as_bytes
 from kvd.cli.kvctl.apis.other_api import warn_about_unexported_keys
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.commands.move.clients import ClusterClients
-from kvd.cli.kvctl.commands.move.file_transfer import connect_end
-from kvd.cli.kvctl.commands.move.hidden_keys import why_unlisted
-from kvd.cli.kvctl.commands.move.records import EndMarker, Header, Record, encode
-from kvd.cli.kvctl.commands.move.v2_store import V2Store, normalize_prefix
-from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.connection.transport import error_text
 from kvd.cli.kvctl.errors import CommandError, is_compacted
 from kvd.cli.kvctl.progress import ProgressCallback, progress_bar
+from kvd.cli.kvctl.transfer.clients import ClusterClients
+from kvd.cli.kvctl.transfer.file_transfer import connect_end
+from kvd.cli.kvctl.transfer.hidden_keys import why_unlisted
+from kvd.cli.kvctl.transfer.records import EndMarker, Header, Record, encode
+from kvd.cli.kvctl.transfer.v2_store import V2Store, normalize_prefix
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import BadResponse
 
 LEASES_MAX: Final = 100_000

@@ -13,12 +13,12 @@ import attrs
 
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.apis.gateway import as_bytes
-from kvd.cli.kvctl.commands.move.clients import ClusterClients, run_concurrently
-from kvd.cli.kvctl.commands.move.records import Header, Record
-from kvd.cli.kvctl.commands.move.v2_store import V2Store
-from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.connection.library import library_error
 from kvd.cli.kvctl.errors import BAD_ARGUMENTS, SERVER_ERROR, CommandError
+from kvd.cli.kvctl.transfer.clients import ClusterClients, run_concurrently
+from kvd.cli.kvctl.transfer.records import Header, Record
+from kvd.cli.kvctl.transfer.v2_store import V2Store
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import ClientError
 from kvd.client.v2 import NotADirectory, NotAFile
 

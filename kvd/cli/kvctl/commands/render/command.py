@@ -12,12 +12,12 @@ from typing import Final
 import attrs
 
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.commands.move.file_transfer import require_final_slash
-from kvd.cli.kvctl.commands.move.render.output import Output
-from kvd.cli.kvctl.commands.move.render.reader import Reader, RejectedAtStart
-from kvd.cli.kvctl.commands.move.render.schedule import Inbox, Schedule, open_inbox
-from kvd.cli.kvctl.commands.move.render.template import Keys, Template
+from kvd.cli.kvctl.commands.render.output import Output
+from kvd.cli.kvctl.commands.render.reader import Reader, RejectedAtStart
+from kvd.cli.kvctl.commands.render.schedule import Inbox, Schedule, open_inbox
+from kvd.cli.kvctl.commands.render.template import Keys, Template
 from kvd.cli.kvctl.errors import V3_BAD_ARGUMENTS, CommandError, RetryNotices
+from kvd.cli.kvctl.transfer.file_transfer import require_final_slash
 
 _SIGNALED: Final = 128
 _ARGUMENT: Final = re.compile(r"\$\{?[1@*]")

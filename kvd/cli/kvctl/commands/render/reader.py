@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 from twisted.internet.defer import Deferred
 
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.commands.move.clients import ClusterClients
-from kvd.cli.kvctl.commands.move.file_transfer import ClusterEnd, connect_end
 from kvd.cli.kvctl.errors import ClusterError, CommandError, command_error
+from kvd.cli.kvctl.transfer.clients import ClusterClients
+from kvd.cli.kvctl.transfer.file_transfer import ClusterEnd, connect_end
 from kvd.client import ClientError, Closed, NoResponse, RequestRejected
 from kvd.client.v3 import Get, prefix
 

@@ -7,10 +7,10 @@ import json
 
 import pytest
 
-from kvd.cli.kvctl.commands.move import import_file
-from kvd.cli.kvctl.commands.move.records import Record, Revisions
-from tests.unit.cli.kvctl.commands.move.files import export_file
+from kvd.cli.kvctl.transfer import import_file
+from kvd.cli.kvctl.transfer.records import Record, Revisions
 from tests.unit.cli.kvctl.fake_transport import make_context, run_command
+from tests.unit.cli.kvctl.transfer.files import export_file
 
 VALUES = {"/p/é".encode(): "späť\r\n\u2028😀".encode(), b"/p/z": b"1"}
 TEXT = export_file(

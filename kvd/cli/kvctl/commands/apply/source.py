@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 
 from kvd.cli.kvctl.apis.gateway import as_bytes
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.commands.move.import_file import open_export, read_records
 from kvd.cli.kvctl.connection.transport import error_text
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.transfer.import_file import open_export, read_records
 
 ENTRIES_MAX: Final = 100_000
 BYTES_MAX: Final = 64 << 20

@@ -6,14 +6,14 @@ from io import StringIO
 
 import pytest
 
-from kvd.cli.kvctl.commands.move import import_file
-from kvd.cli.kvctl.commands.move.import_file import (
+from kvd.cli.kvctl.transfer import import_file
+from kvd.cli.kvctl.transfer.import_file import (
     PROBLEMS_MAX,
     InvalidExportFile,
     read_records,
     validate_file,
 )
-from kvd.cli.kvctl.commands.move.records import EndMarker, Header, Record, encode
+from kvd.cli.kvctl.transfer.records import EndMarker, Header, Record, encode
 
 HEADER = Header(prefix="/p", index=1)
 A, B = Record(b"/p/a", b"1"), Record(b"/p/b", b"2")

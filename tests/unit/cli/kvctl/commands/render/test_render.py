@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from kvd.cli.kvctl.commands.move.render import output, reader
+from kvd.cli.kvctl.commands.render import output, reader
 from tests.support.polling import until
-from tests.unit.cli.kvctl.commands.move.files import enable_v3_auth
+from tests.unit.cli.kvctl.transfer.files import enable_v3_auth
 
 OUT, MARKER = Path("out.conf"), Path(".out.conf.reload")
 

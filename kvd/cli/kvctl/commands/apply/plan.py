@@ -8,9 +8,9 @@ from typing import Final, NamedTuple
 
 import attrs
 
-from kvd.cli.kvctl.commands.move.clients import ClusterClients
-from kvd.cli.kvctl.commands.move.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.errors import CONFLICT, CommandError
+from kvd.cli.kvctl.transfer.clients import ClusterClients
+from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import ClientError, OutcomeUnknown
 from kvd.client.v3 import Compare, Delete, Put, Txn, TxnResult, prefix
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvd.cli.kvctl.commands.move.records import (
+from kvd.cli.kvctl.transfer.records import (
     EndMarker,
     Header,
     MalformedLine,
