@@ -24,6 +24,7 @@ from kvd.cli.kvctl.transfer.records import (
 )
 
 PROBLEMS_MAX: Final = 20
+_BLANK_LINES_MAX: Final = 1000
 _UNDECODED_BYTE: Final = re.compile("[\udc80-\udcff]")
 
 
@@ -204,6 +205,7 @@ class _FileValidator:
         self.count = 0
         self.problems: list[str] = []
         self._end: EndMarker | None = None
+        self._blank_lines = 0
         # Hashes of the keys seen so far, to detect duplicates. Keys whose invalid UTF-8
         # was replaced are excluded, because distinct ones can look identical.
         self._seen: set[int] = set()
@@ -230,7 +232,13 @@ class _FileValidator:
         :raises MalformedLine: if the line is invalid or out of place.
         """
         if text.isspace():
+            self._blank_lines += 1
+            if self._blank_lines > _BLANK_LINES_MAX:
+                raise MalformedLine(
+                    f"more than {_BLANK_LINES_MAX} consecutive blank lines"
+                )
             return
+        self._blank_lines = 0
         if not text.isascii() and (found := _UNDECODED_BYTE.search(text)):
             byte = found[0].encode(errors="surrogateescape").hex()
             raise MalformedLine(f"byte 0x{byte} is not UTF-8; save the file as UTF-8")

@@ -79,6 +79,15 @@ def test_import_rejects_endless_input(monkeypatch, pattern, message):
     assert message in run_command(context).err
 
 
+def test_import_rejects_endless_blank_lines(transfers):
+    limit = 1000
+    spaced = FORMS["clean"].replace(b"\n", b"\n" * (1 + limit))
+    assert transfers.run("--api 3 import -", spaced).status == 0
+    result = transfers.run("--api 3 import -", spaced + b"\n" * limit)
+    assert "consecutive blank lines" in result.err
+    assert "the rest of the file was not checked" in result.err
+
+
 def test_import_prints_its_counts_as_json(transfers):
     found = json.loads(transfers.run("--api 3 -w json import -", FORMS["clean"]).out)
     assert (found["created"], found["replaced"], found["records"]) == (2, 0, 2)
