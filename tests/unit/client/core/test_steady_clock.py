@@ -4,8 +4,8 @@ import pytest
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
 
+from kvd.base.process.steady_clock import SteadyReactor, with_steady_clock
 from kvd.client import use_monotonic_clock, v3
-from kvd.client.core.steady_clock import SteadyReactor, with_steady_clock
 
 
 class Machine:

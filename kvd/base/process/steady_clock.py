@@ -1,5 +1,5 @@
 """
-A monotonic clock for the clients of a reactor, which leaves that reactor unchanged.
+A monotonic clock for an application's reactor, which leaves that reactor unchanged.
 
 Twisted schedules its timers by the wall clock. If that is set back by a minute, no
 timer fires for a minute, so a lock is neither renewed nor reported as lost.
