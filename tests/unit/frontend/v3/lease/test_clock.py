@@ -3,8 +3,9 @@
 from operator import sub
 
 import pytest
+from twisted.internet.base import ReactorBase
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.task import deferLater
+from twisted.internet.task import Clock, deferLater
 
 from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.frontend.v3.lease.clock import (
@@ -65,6 +66,34 @@ def test_lease_expires_soon_after_its_ttl_and_never_before():
     member = start_member()
     member.grant(7, 5)
     member.run(4.9)
+    assert 7 in member.machine.lessor.leases
+    member.run(0.4)
+    assert 7 not in member.machine.lessor.leases
+
+
+class HostReactor(Clock, ReactorBase):
+    """An application's reactor, whose time is a wall clock that can be set."""
+
+    stepped_seconds = 0.0
+
+    def step(self, seconds):
+        self.stepped_seconds += seconds
+        self.advance(seconds)
+
+    def monotonic(self):
+        return self.seconds() - self.stepped_seconds
+
+
+def test_step_of_an_embedding_hosts_clock_expires_no_lease_early(monkeypatch):
+    reactor = HostReactor()
+    monkeypatch.setattr(
+        "kvd.base.process.steady_clock.seconds_since_boot", reactor.monotonic
+    )
+    member = start_member(FakeMember(clock=reactor))
+    member.grant(7, 5)
+    member.run(1)
+    reactor.step(1.2)
+    member.run(3.9)
     assert 7 in member.machine.lessor.leases
     member.run(0.4)
     assert 7 not in member.machine.lessor.leases
