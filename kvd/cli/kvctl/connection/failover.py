@@ -38,6 +38,7 @@ _PROBE_SECONDS: Final = 0.5
 _SEARCH_SECONDS_MAX: Final = 2.0
 _LEADER_POLL_SECONDS: Final = 0.25
 _WATCH_PROBE_SECONDS: Final = 2.0
+_CLUSTER_ID: Final = "x-etcd-cluster-id"
 # The paths that every v2 server has. /v2/import, for example, exists only in kvd.
 _V2_PATHS: Final = ("/v2/keys", "/v2/auth", MEMBERS_PATH)
 
@@ -77,6 +78,8 @@ class Cluster:
         self._preferred_index = 0
         # The values of ``needs_leader`` for which the preferred endpoint was probed.
         self._probed_for: set[bool] = set()
+        # The cluster ID that each discovered endpoint has yet to confirm.
+        self._unconfirmed: dict[Endpoint, str] = {}
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -131,6 +134,7 @@ class Cluster:
             index = self._preferred_index
             endpoint = self._endpoints[index]
             try:
+                self._confirm_cluster(endpoint, deadline)
                 response = self._send_with_backoff(endpoint, request, deadline, untried)
             except EndpointFailed as failure:
                 # A later rejection must not hide that a write may take effect.
@@ -155,6 +159,29 @@ class Cluster:
         self._explain_timeout([*failures.values()])
         is_write = once or request.method in {"PUT", "DELETE"}
         raise AllEndpointsFailed([*failures.values()], is_write=is_write)
+
+    def _confirm_cluster(self, endpoint: Endpoint, deadline: float | None) -> None:
+        """
+        Check that no other cluster has taken over a discovered endpoint's address.
+
+        :raises EndpointFailed: if one has, or if the endpoint does not respond.
+        """
+        expected = self._unconfirmed.get(endpoint)
+        if expected is None:
+            return
+        probe = ClientRequest("GET", MEMBERS_PATH, anonymous=True, is_probe=True)
+        try:
+            response = self.transport.send(endpoint, probe, deadline)
+        except EndpointFailed as failure:
+            failure.verdict = Verdict.NOT_APPLIED  # The real request was not sent.
+            raise
+        if response.headers.get(_CLUSTER_ID, expected) != expected:
+            raise EndpointFailed(
+                endpoint.url,
+                "another cluster listens at this member's advertised URL",
+                verdict=Verdict.NOT_APPLIED,
+            )
+        del self._unconfirmed[endpoint]
 
     def _accept_response(
         self, request: ClientRequest, response: EndpointResponse, index: int
@@ -293,6 +320,8 @@ class Cluster:
         if not is_among(given[0].url, urls):
             # The endpoint forwards, so the members' loopback may not be this machine's.
             found = [item for item in found if not item.is_loopback]
+        if cluster_id := response.headers.get(_CLUSTER_ID):
+            self._unconfirmed |= dict.fromkeys(set(found) - set(given), cluster_id)
         merged = dict.fromkeys([*given, *self._shuffle(found)])
         self._endpoints = tuple(merged)[:ENDPOINTS_MAX]
         self._preferred_index = 0

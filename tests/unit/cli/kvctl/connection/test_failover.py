@@ -242,6 +242,34 @@ def test_invalid_member_list_leaves_endpoints_unchanged(transport, response):
     assert client.endpoints == (A,)
 
 
+class TwoClusters(FakeTransport):
+    """Cluster 1 lists A, B and C, but another cluster listens at B."""
+
+    def send(self, endpoint, request, deadline):
+        response = super().send(endpoint, request, deadline)
+        cluster_id = "2" if endpoint.url == B else "1"
+        return response._replace(headers={"x-etcd-cluster-id": cluster_id})
+
+
+@pytest.mark.parametrize("at_b", [200, EndpointFailed(B, "no response")])
+def test_write_skips_a_discovered_url_that_may_lead_to_another_cluster(at_b):
+    transport = TwoClusters()
+    transport.responses = {A: members(A, B, C), B: at_b}
+    client = cluster(transport, A)
+    client.sync()
+    transport.responses[A] = EndpointFailed(A, "down", verdict=Verdict.NOT_APPLIED)
+
+    for _ in range(2):
+        assert client.send(ClientRequest("PUT", "/x"), once=True).endpoint == C
+
+    sent = [
+        (url, request.method, request.anonymous)
+        for url, request in zip(transport.sent, transport.requests, strict=True)
+        if url != A
+    ]
+    assert sent == [(B, "GET", True), (C, "GET", True), *2 * [(C, "PUT", False)]]
+
+
 def test_number_of_endpoints_is_limited(transport):
     many = [f"http://m{number}:1" for number in range(ENDPOINTS_MAX + 5)]
     assert len(cluster(transport, *many).endpoints) == ENDPOINTS_MAX
