@@ -15,7 +15,11 @@ from kvd.base.class_logger import ClassLogger
 from kvd.base.completion import completion_of
 from kvd.base.process.logs import version_string
 from kvd.features.ui.cluster_events import explain_lost_leadership
-from kvd.features.ui.cluster_survey import ClusterSurvey, MemberStatusResponse
+from kvd.features.ui.cluster_survey import (
+    CACHE_SECONDS,
+    ClusterSurvey,
+    MemberStatusResponse,
+)
 from kvd.features.ui.endpoints import EndpointResult, Query
 from kvd.features.ui.key_count import KeyCounter
 from kvd.features.ui.local_report import LocalReportBuilder
@@ -26,7 +30,7 @@ from kvd.features.ui.state_history import clip_state_history
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.health.findings import Finding, Level, problem, warning
 from kvd.health.formatting import capitalize_sentence
-from kvd.health.health import HealthSummary, check_cluster
+from kvd.health.health import ELECTION_SECONDS, HealthSummary, check_cluster
 from kvd.health.observations import catch_up_progress
 from kvd.health.quorum import NOT_REACHED
 
@@ -40,6 +44,8 @@ SURVEY_SECONDS: Final = 5.0
 BASELINE_AGE_SECONDS: Final = 60.0
 """Maximum period over which the round-trip times between members are averaged."""
 CLUSTER_EVENTS_MAX: Final = 50
+ELECTION_TIMEOUTS: Final = 4
+"""A normal election, with one split vote, takes at most this many election timeouts."""
 _STATES: Final = {
     Level.OK: "healthy",
     Level.WARNING: "warning",
@@ -104,6 +110,7 @@ class ClusterPage:
             "findings": [
                 {
                     "level": item.level.value,
+                    "about": item.about,
                     "title": capitalize_sentence(
                         item.message, list(overview.names.values())
                     ),
@@ -119,7 +126,7 @@ class ClusterPage:
                 if self._member.config.enable_v2
                 else None,
                 "revision": self._member.v3.revision,
-                "size": self._member.v3.size,
+                "size": own.int_metric("kvd_quota_live_bytes"),
                 "quota": own.int_metric("etcd_server_quota_backend_bytes"),
                 "version": version_string(),
                 "backup": _backup_status_json(overview),
@@ -151,6 +158,11 @@ class ClusterPage:
                 else seen.is_reachable and not seen.disk_problem
                 for seen in overview.observations
             ),
+            "unreachable": [
+                seen.member.member_id
+                for seen in overview.observations
+                if not seen.is_reachable
+            ],
             "leader": leader and leader["name"],
             "health": {
                 "state": _STATES[health.level],
@@ -160,9 +172,22 @@ class ClusterPage:
         }
 
     async def refresh_outdated_reports(self) -> None:
-        """Wait for a poll of the members, unless an open tab keeps causing them."""
-        if self._member.clock.seconds() - self._survey.polled_at >= 2 * SURVEY_SECONDS:
+        """Wait for a poll of the members, unless the last one is still good enough."""
+        age = self._member.clock.seconds() - self._survey.polled_at
+        if age >= (CACHE_SECONDS if self._is_poll_doubtful() else 2 * SURVEY_SECONDS):
             await completion_of(self._poll_members())
+
+    def _is_poll_doubtful(self) -> bool:
+        """Return whether the last poll contradicts what this member knows by now."""
+        status = self._member.node.status()
+        leader = f"{status.leader:x}" if status.leader else ""
+        return any(
+            response.report.leader != leader
+            if response.report
+            else not response.declined
+            for member_id, response in self._survey.latest.items()
+            if member_id in status.connected
+        )
 
     def _poll_members(self) -> Deferred[Mapping[int, MemberStatusResponse] | None]:
         polled = Deferred.fromCoroutine(self._survey.poll_members(SampleWindow()))
@@ -189,6 +214,7 @@ class ClusterPage:
     def _build_overview(
         self, responses: Mapping[int, MemberStatusResponse]
     ) -> ClusterOverview:
+        timeout_seconds = self._member.config.election_timeout / 1000
         return ClusterOverview(
             status=self._member.node.status(),
             records=self._member.cluster.members(),
@@ -197,6 +223,8 @@ class ClusterPage:
             known=self._survey.known,
             now=self._member.now_ms,
             former=self._member.cluster.former,
+            resumed_seconds=self._own.resumed_seconds,
+            election_seconds=max(ELECTION_SECONDS, ELECTION_TIMEOUTS * timeout_seconds),
         )
 
 
@@ -211,11 +239,11 @@ def _findings_to_show(
         # reaches members through their peer URLs.
         if found.level is not Level.OK and found.advice != NOT_REACHED
     ]
-    if summary.failure_tolerance < 0:
-        findings = [
-            *_quorum_loss_advice(cluster),
-            *(found for found in findings if found.about not in _QUORUM_LOSS_SYMPTOMS),
-        ]
+    causes = [found for found in findings if found.about not in _QUORUM_LOSS_SYMPTOMS]
+    if summary.is_transient:
+        findings = [found for found in causes if found.about != "links"]
+    elif summary.failure_tolerance < 0:
+        findings = [*_quorum_loss_advice(cluster), *causes]
     return sorted(findings, key=lambda found: found.level is not Level.PROBLEM)
 
 

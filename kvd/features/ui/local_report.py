@@ -37,6 +37,11 @@ class LocalReportBuilder:
         """Build this member's full status report, including all metrics."""
         return self._build_report(self._metrics(), resident_bytes())
 
+    @property
+    def resumed_seconds(self) -> float:
+        """The time since this process was last paused."""
+        return self._sampler.resumed_seconds
+
     def build_brief_report(self, last: MemberReport | None) -> MemberReport:
         """
         Build a reduced status report that is cheap enough to build every second.

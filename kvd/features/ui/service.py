@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, ClassVar
 import attrs
 
 from kvd.base.histogram import Histogram, Peak
+from kvd.features.ui.cluster_clients import ClusterClients
 from kvd.features.ui.cluster_page import ClusterPage
 from kvd.features.ui.cluster_survey import ClusterSurvey
 from kvd.features.ui.key_count import KeyCounter
@@ -70,12 +71,16 @@ class WebUi:
         )
 
     @cached_property
+    def _clients(self) -> ClusterClients:
+        return ClusterClients(self.member, self.port, self._cluster_status_poller)
+
+    @cached_property
     def api(self) -> UiApi:
         """The Klein application behind ``/ui/api/``."""
         # Importing Klein installs the default reactor, which importing kvd must not.
         from kvd.features.ui.site import UiApi  # noqa: PLC0415
 
-        return UiApi(self.port(), self.cluster)
+        return UiApi(self.port(), self.cluster, self._clients)
 
     @cached_property
     def files(self) -> StaticFiles:
@@ -85,6 +90,7 @@ class WebUi:
     def start(self) -> None:
         """Start recording metrics for the web UI, and serving them to peers."""
         self._cluster_status_poller.start()
+        self._clients.start()
         self._metric_sampler.start()
 
     def record_data_set_aside(self) -> None:

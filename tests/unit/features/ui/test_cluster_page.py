@@ -119,6 +119,29 @@ def test_lost_quorum_is_reported_with_recovery_advice():
     assert pages.pages[one].status_summary()["health"]["state"] == "critical"
 
 
+@pytest.mark.parametrize("observer", ["survivor", "restarted"])
+def test_recovery_from_a_lost_quorum_raises_no_alarm(observer):
+    pages = UiCluster()
+    leader = pages.cluster.leader.member_id
+    restarted, survivor = (follower.member_id for follower in pages.cluster.followers)
+    pages.stop(restarted)
+    pages.stop(leader)
+    pages.cluster.run(30)
+    pages.restart(restarted)
+    seen = []
+    for _ in range(40):
+        pages.cluster.run(0.2)
+        result = pages.get_cluster_page(
+            survivor if observer == "survivor" else restarted
+        )
+        seen.append(headline(result))
+        assert "force-new-cluster" not in str(result["findings"])
+    assert set(seen) == {
+        "warning: A leader election is in progress.",
+        f"warning: m{leader} is unreachable.",
+    }
+
+
 def test_leader_that_cannot_dial_its_followers_does_not_report_a_lost_quorum():
     pages = UiCluster()
     leader = pages.cluster.leader
