@@ -45,7 +45,7 @@ def test_cluster_screen_shows_summary_histories_charts_and_member_table(visit, m
     expect(table.get_by_role("row")).to_have_count(4)
     expect(table.get_by_role("row", name=leader)).to_contain_text("leader")
     expect(table.get_by_role("cell", name=__version__)).to_have_count(3)
-    expect(page.locator(".facts")).to_contain_text(re.compile(r"v3 store\d+ bytes of "))
+    expect(page.locator(".facts")).to_contain_text(re.compile(r"Live data\d+ bytes of"))
     expect(page.get_by_label("Warnings and cluster events")).to_contain_text(
         f"{leader} became leader in term"
     )

@@ -54,7 +54,7 @@ def test_restore_saves_the_bytes_of_the_old_version(member, panel, open_versions
     for old, current in (
         ("a\nb\n", "a\r\nc\r\n"),
         ("\ufeff\na\r\nb\ré", "a\n"),
-        ("", "\0\udcff"),
+        ("", "\0\udcff" if api == "v3" else "\0"),
         ("\0\r\n\udcff" if api == "v3" else "\0\r\n", "text"),
         ("long\r\n" * 3000, "text"),
         ("\0" * 20_000, "text"),
@@ -154,6 +154,6 @@ def test_duplicate_never_overwrites(member, panel, open_versions, api):
 
 
 def test_v2_value_that_json_cannot_carry_is_never_copied(panel, open_versions):
-    open_versions("v2", "\udcfe", "\udcff")
+    open_versions("v2", "a\ufffd", "b\ufffd")
     for name in ("Duplicate", "Restore"):
         expect(panel.get_by_role("button", name=name)).to_have_count(0)

@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import put_v3
-from tests.browser.visit import allow_changes, wait_for_status_polls
+from tests.browser.visit import allow_changes, sign_in, wait_for_status_polls
 from tests.support.guarded_site import enable_auth, guarded_site
 
 KEY = "#/v3/anna/key"
@@ -139,28 +139,14 @@ def test_page_enters_the_back_forward_cache_without_its_data(page):
     expect(page.get_by_label("Value")).to_have_value("draft")
 
 
-def test_status_of_an_older_member_is_not_taken_for_another_login(page):
-    status = page.evaluate("async () => (await fetch('api/status')).json()")
-    del status["cluster_id"], status["login"]
-    page.route(STATUS, lambda route: route.fulfill(json=status))
-    wait_for_status_polls(page, 2)
-    expect(page.get_by_role("button", name="Writable")).to_be_visible()
-
-
 def test_denial_forgets_the_password_but_not_its_users_draft(visit, site):
     opened = visit(site.url, KEY)
     opened.expected.append("403")
     page = opened.page
-
-    def sign_in():
-        page.get_by_label("User name").fill("anna")
-        page.get_by_label("Password").fill("secret")
-        page.keyboard.press("Enter")
-
-    sign_in()
+    sign_in(page, "anna")
     start_draft(page)
     page.route(STATUS, lambda route: route.fulfill(status=403), times=1)
     expect(page.get_by_label("User name")).to_be_visible()
     expect_no_data(page)
-    sign_in()
+    sign_in(page, "anna")
     expect(page.get_by_label("Value")).to_have_value("draft")

@@ -4,17 +4,37 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 
 import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import put, put_v3, start_without_health, write
-from tests.support.servers import HOST, STALL_TOLERANT, free_ports
+from tests.browser.visit import wait_for_status_polls
+from tests.support.servers import HOST, STALL_TOLERANT, free_ports, kill_all
 
 # True once the page has fetched the other members' addresses.
 KNOWS_OTHERS = """() => performance.getEntriesByType("resource")
     .some(({ name, responseEnd }) => name.includes("api/cluster") && responseEnd)"""
+
+# True once an election would have had more than its normal time.
+HAS_BEEN_LEADERLESS = """() => {
+  fetch("api/status").then((response) => response.json()).then(({ time, health }) => {
+    window.isLong = health.since && time - health.since > 6000;
+  });
+  return window.isLong;
+}"""
+# Collects every text that the Cluster screen shows from now on.
+RECORD_TEXTS = """() => {
+  window.texts = new Set();
+  const main = document.querySelector("main");
+  const record = () => {
+    for (const it of main.querySelectorAll("h1, .advice li")) texts.add(it.textContent);
+  };
+  const options = { subtree: true, childList: true, characterData: true };
+  new MutationObserver(record).observe(main, options);
+}"""
 
 
 @pytest.fixture(scope="module")
@@ -88,6 +108,58 @@ def test_ui_reports_a_frozen_peer_and_the_loss_of_the_member_serving_the_ui(
     expect(page.locator("main#keys")).to_be_visible()
     shown.start()
     expect(strip).to_have_count(0)
+
+
+def test_long_time_range_shows_a_new_leader_without_a_periodic_reload(visit, members):
+    leader, shown, _ = leader_first(members)
+    page = visit(shown.url, "#/cluster?last=1d").page
+    headline = page.locator(".headline")
+    expect(headline).to_contain_text("All 3 members are healthy")
+    # No periodic reload is ever due, and the status keeps the title that it has.
+    page.evaluate(
+        """() => {
+          const [start, { now }] = [Date.now(), Date];
+          Date.now = () => start + ((now() - start) % 3000);
+        }"""
+    )
+    health = json.loads(shown.fetch("/ui/api/status")[2])["health"]
+    page.route(
+        "**/api/status",
+        lambda route: route.fulfill(json=route.fetch().json() | {"health": health}),
+    )
+    member_id = json.loads(shown.fetch("/ui/api/me")[2])["member_id"]
+    request = json.dumps({"targetID": str(int(member_id, 16))})
+    write(leader, "POST", "/v3/maintenance/transfer-leadership", request)
+    expect(headline).to_contain_text(f"{shown.name} has been the leader")
+    page.unroute_all(behavior="ignoreErrors")
+
+
+def test_recovery_and_a_pause_raise_no_false_alarm(visit, members):
+    leader, shown, other = leader_first(members)
+    opened = visit(shown.url, "#/cluster")
+    opened.expected.append("ERR_|Failed to fetch")
+    page = opened.page
+    headline = page.locator("h1")
+    kill_all([leader, other])
+    page.wait_for_function(HAS_BEEN_LEADERLESS, polling=500)
+    page.evaluate(RECORD_TEXTS)
+    other.start()
+    expect(headline).to_have_text(f"{leader.name} is unreachable.")
+    texts = page.evaluate("[...texts].join()")
+    assert "no leader for" not in texts
+    assert "restart the most up-to-date member" not in texts
+    leader.start()
+    expect(headline).to_have_text("All 3 members are healthy.")
+
+    page.evaluate("texts.clear()")
+    os.kill(shown.pid, signal.SIGSTOP)
+    try:
+        expect(page.locator(".gone-strip")).to_contain_text(re.compile("for [3-9] s"))
+    finally:
+        os.kill(shown.pid, signal.SIGCONT)
+    wait_for_status_polls(page, 3)
+    expect(headline).to_have_text("All 3 members are healthy.")
+    assert not re.search("Quorum lost|unreachable", page.evaluate("[...texts].join()"))
 
 
 def test_remote_visitor_gets_no_link_to_a_loopback_url_or_a_socket(visit, members):

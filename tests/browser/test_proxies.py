@@ -7,6 +7,7 @@ from playwright.sync_api import expect
 
 from tests.browser.data import put
 from tests.browser.prefix import PrefixProxy
+from tests.browser.visit import run_command, shown_command
 
 CONFIG = "/service/orders/config"
 
@@ -41,6 +42,15 @@ def test_all_screens_work_under_a_path_prefix(visit, behind):
     for screen, word in (("Cluster", "The only member is healthy"), ("Events", CONFIG)):
         page.get_by_role("link", name=screen, exact=True).click()
         expect(page.locator(f"main#{screen.lower()}")).to_contain_text(word)
+
+
+def test_copied_commands_address_the_path_prefix(visit, behind, tmp_path):
+    url = behind()
+    opened = visit(url, f"#/keys{CONFIG}")
+    command = shown_command(opened.page, " get ")
+    assert url in command
+    assert "workers" in run_command(command, tmp_path)
+    assert url in shown_command(opened.go("#/events"), " watch ")
 
 
 def test_root_url_redirects_to_the_ui_under_the_path_prefix(visit, behind):

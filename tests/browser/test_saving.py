@@ -131,6 +131,7 @@ def test_draft_survives_an_outage(link, opened, panel):
 def test_key_that_changes_behind_the_delete_form_needs_another_click(
     member, opened, panel, api
 ):
+    set_key(member, api, "/dir/other", "keeps the directory")
     click(panel, "Delete")
     set_key(member, api, "/dir/key", "theirs")
     expect(opened.page.locator(".facts")).to_contain_text("6 bytes")

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
+import subprocess
+import sys
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -124,6 +127,32 @@ class Visit:
 def keys_link(api: str, path: str) -> str:
     """Return the URL fragment that opens a path of the API ``v2`` or ``v3``."""
     return f"#/keys{path}" if api == "v2" else f"#/v3/{path}"
+
+
+def sign_in(page: Page, user: str, password: str = "secret") -> None:
+    """Submit the sign-in form."""
+    page.get_by_label("User name").fill(user)
+    page.get_by_label("Password").fill(password)
+    page.get_by_label("Password").press("Enter")
+
+
+def shown_command(page: Page, part: str) -> str:
+    """Return the text that the Copy button of a visible command copies."""
+    shown = page.locator("code:visible", has_text=part).text_content()
+    return shown.removesuffix("Copy")
+
+
+def run_command(command: str, directory: Path) -> str:
+    """Run a command as if it had been pasted into a shell, and return its output."""
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    return subprocess.run(
+        ["bash", "-c", command],
+        cwd=directory,
+        env={**os.environ, "PATH": path},
+        stdout=subprocess.PIPE,
+        text=True,
+        check=True,
+    ).stdout
 
 
 def allow_changes(page: Page) -> None:

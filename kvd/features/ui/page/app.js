@@ -8,6 +8,7 @@ import {
   statusSource,
 } from "./data/member.js";
 import { useQuery } from "./data/query.js";
+import { nameText } from "./lib/names.js";
 import { navigate } from "./lib/paths.js";
 import { html, render, useEffect, useMemo, useState } from "./lib/preact.js";
 import { clientsScreen } from "./screens/clients.js";
@@ -18,6 +19,7 @@ import { leasesScreen } from "./screens/leases.js";
 import { Footer, Outage } from "./shell/footer.js";
 import { Header, useEditMode } from "./shell/header.js";
 import { Help } from "./shell/help.js";
+import { useKeptFocus, useScrollRestoration } from "./shell/place.js";
 import { readRoute, useHash } from "./shell/router.js";
 import { AccessDenied, SignInForm, useSignInPrompt } from "./shell/sign-in.js";
 import { useShortcuts } from "./widgets/keyboard.js";
@@ -40,7 +42,9 @@ const SCREEN_SHORTCUTS = Object.fromEntries(
 
 function useDocumentTitle(screen, route, me) {
   const place =
-    screen === keysScreen && route.path.length > 1 ? route.path : screen.title;
+    screen === keysScreen && route.path.length > 1
+      ? nameText(route.path)
+      : screen.title;
   const title = [place, me?.title, "kvd"].filter(Boolean).join(" · ");
   useEffect(() => {
     document.title = title;
@@ -75,6 +79,8 @@ function App() {
   const editMode = useEditMode(me);
   const [isHelpOpen, setHelpOpen] = useState(false);
   useDocumentTitle(screen, route, me);
+  useScrollRestoration(hash);
+  useKeptFocus();
   useShortcuts({ ...SCREEN_SHORTCUTS, "?": () => setHelpOpen(true) });
 
   const denied = meQuery.error && isGuardDenial(meQuery.error) && meQuery;

@@ -7,6 +7,7 @@ import { watchV3 } from "./gateway.js";
 import { ApiError } from "./http.js";
 import { entrySource } from "./keys.js";
 import { useLastData, useQuery } from "./query.js";
+import { hasLostQuorum } from "./session.js";
 import { readKey } from "./v3.js";
 import { REPLAYED, useWatch } from "./watch.js";
 
@@ -146,7 +147,8 @@ export function useEntry(root, path) {
     [root, path],
   );
   const lastChange = () => (watch.state === "live" ? visit.lastChange : undefined);
-  const query = useQuery(entrySource(root, path, { quorum: visit.quorum, lastChange }));
+  const quorum = visit.quorum && !hasLostQuorum();
+  const query = useQuery(entrySource(root, path, { quorum, lastChange }));
   const entry = useLastData(query, visit);
 
   const hasHistory = entry && entry.kind !== "directory" && !isPrefix(root, path);

@@ -1,11 +1,19 @@
 // Calls to the v3 API through the JSON gateway, with the user's token.
 
 import { ApiError, HEARTBEATS, isFinal, requestPublic } from "./http.js";
-import { basicAuthorization, credentials, promptSignIn, session } from "./session.js";
+import {
+  basicAuthorization,
+  credentials,
+  hasLostQuorum,
+  promptSignIn,
+  session,
+} from "./session.js";
 
 const WATCH_BYTES_MAX = 128 << 10;
 // The keys are gRPC status codes.
 const ERROR_CODES = { 7: "forbidden", 11: "compacted", 16: "unauthenticated" };
+const LOGIN_NEEDS_QUORUM =
+  "The cluster has no leader, and needs one to grant access to v3 keys.";
 
 // Concurrent requests share one login, because checking a password is expensive.
 const pendingLogins = new Map();
@@ -49,9 +57,9 @@ async function logIn({ user, password }) {
     return token;
   } catch (error) {
     // The request that needed the token has not been sent.
-    throw isFinal(error)
-      ? error
-      : new ApiError(error.status, "not-sent", error.message);
+    if (isFinal(error)) throw error;
+    const message = hasLostQuorum() ? LOGIN_NEEDS_QUORUM : error.message;
+    throw new ApiError(error.status, "not-sent", message);
   } finally {
     pendingLogins.delete(user);
   }
@@ -65,8 +73,9 @@ async function getToken(staleToken) {
     promptSignIn("Sign in to read v3 keys.");
     throw new ApiError(403, "forbidden", "Permission denied");
   }
-  if (!login || !session.me.v3_login) return undefined;
+  if (!session.me.v3_needs_token || !session.me.v3_login) return undefined;
   if (login.token && login.token !== staleToken) return login.token;
+  if (hasLostQuorum()) throw new ApiError(503, "not-sent", LOGIN_NEEDS_QUORUM);
   if (!pendingLogins.has(login.user)) pendingLogins.set(login.user, logIn(login));
   return pendingLogins.get(login.user);
 }

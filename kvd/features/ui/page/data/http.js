@@ -1,7 +1,7 @@
 // Requests to the member. All URLs are relative, so any path prefix works.
 
 import { format } from "../lib/format.js";
-import { basicAuthorization, promptSignIn, session } from "./session.js";
+import { basicAuthorization, credentials, promptSignIn, session } from "./session.js";
 
 const SILENCE_MS = 20_000;
 // A browser responds to these challenges with its password dialog.
@@ -176,6 +176,11 @@ export async function requestPrivate(path, context, login) {
     throw intercepted();
   }
   const { code, error, message } = await response.errorBody();
+  if (code === "sign-in" && !login && init.headers.Authorization) {
+    credentials.clear();
+    credentials.wereRejected = true;
+    throw new ApiError(response.status, "signed-out", error);
+  }
   if (code === "sign-in") promptSignIn(error);
   const challenge = response.headers.get("WWW-Authenticate") ?? "";
   const details = { opensDialog: DIALOG_CHALLENGE.test(challenge) };

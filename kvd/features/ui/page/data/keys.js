@@ -2,11 +2,19 @@
 
 import { binaryOf, previewOf } from "../lib/bytes.js";
 import { clamp } from "../lib/format.js";
-import { nameContains } from "../lib/paths.js";
-import { useQuery } from "./query.js";
+import { ancestorsOf, nameContains, withSlash } from "../lib/paths.js";
+import { useQueries, useQuery } from "./query.js";
 import { storeIndex } from "./session.js";
-import { v2 } from "./v2.js";
-import { countKeys, keyRange, listPage, readKey, scanKeys, v3 } from "./v3.js";
+import { countContents, v2 } from "./v2.js";
+import {
+  countKeys,
+  keyRange,
+  listPage,
+  prefixRange,
+  readKey,
+  scanKeys,
+  v3,
+} from "./v3.js";
 
 /**
  * @typedef {object} Store
@@ -28,6 +36,7 @@ import { countKeys, keyRange, listPage, readKey, scanKeys, v3 } from "./v3.js";
  * @property {number} [modified] The index or revision of the last change.
  * @property {number} [count] The children of a v2 directory, or all keys of a v3 one.
  * @property {{ttl: number, readAt: number}} [countdown] The seconds left of a v2 TTL.
+ * @property {boolean} [isReadable] False for a v2 directory known only by permissions.
  * @property {string} [lease] The decimal ID of a v3 key's lease.
  */
 
@@ -76,6 +85,37 @@ export const entrySource = (root, path, { quorum = false, lastChange } = {}) => 
     const entry = await stores[root].readEntry(path, { quorum }, context);
     return { ...entry, root, path, quorum, readAt: Date.now() };
   },
+});
+
+/**
+ * Return the Entry whose TTL ends an Entry first: itself, or a v2 directory above it.
+ *
+ * That is null if it never expires, and undefined if some directory is unknown. The
+ * tree loads the same directories, so this costs no further download.
+ */
+export function useExpiringEntry(entry) {
+  const { read } = useQueries();
+  if (!entry || entry.kind === "missing") return null;
+  if (entry.root === "v3") return entry.lease ? entry : null;
+  // The top directory cannot expire.
+  const paths = ancestorsOf("v2", entry.path)?.slice(1);
+  const above = paths?.map((path) => read(entrySource("v2", path)).data) ?? [undefined];
+  const [first] = [entry, ...above]
+    .filter((candidate) => candidate?.countdown)
+    .sort((a, b) => secondsLeft(a.countdown) - secondsLeft(b.countdown));
+  return (
+    first ?? (above.every((directory) => directory?.isReadable) ? null : undefined)
+  );
+}
+
+/** Return the source of `countContents` for a v2 directory. */
+export const contentsSource = (path) => ({
+  key: ["v2", "contents", path],
+  lane: "leader",
+  keepMs: 0,
+  isManual: ({ keys, directories }) => keys + directories > RELOADED_NAMES_MAX,
+  isOutdated: isBehindStore("v2"),
+  load: (context) => countContents(path, context),
 });
 
 const v3PageSource = (path, match, start) => ({
@@ -186,13 +226,17 @@ export function namesSource(root, wantsMore) {
 }
 
 /**
- * Return the source of `{exists}`, which is whether a readable v3 key has this path.
+ * Return the source of the `path` of the readable v3 key or directory that `text`
+ * names. A directory may lack its final slash.
  */
-export const existenceSource = (path) => ({
-  key: ["v3", "exists", path],
+export const existenceSource = (text) => ({
+  key: ["v3", "exists", text],
   isOutdated: isBehindStore("v3"),
   async load(context) {
-    const { kvs, index } = await scanKeys(keyRange(binaryOf(path)), context);
-    return { exists: kvs.length > 0, index };
+    const key = await scanKeys(keyRange(binaryOf(text)), context);
+    if (key.kvs.length) return { path: text, index: key.index };
+    const path = withSlash(text);
+    const { kvs, index } = await scanKeys(prefixRange(binaryOf(path)), context, 1);
+    return { path: kvs.length ? path : undefined, index };
   },
 });

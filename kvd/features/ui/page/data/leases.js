@@ -15,6 +15,7 @@ import { useWatch } from "./watch.js";
 
 const UNCONFIRMED_SCAN_KEYS_MAX = 100_000;
 const CONTENDERS_SHOWN = 5;
+const ID_DIGITS = 16;
 const LIST_MS = 2000;
 const RENDER_MS = 1000;
 
@@ -197,6 +198,7 @@ const leaseListSource = {
 
 /**
  * Return the leases and the locks whose ID or keys contain `match`, in a fixed order.
+ * Leases without keys come last.
  */
 function findLeases(keys, listedLeases, match) {
   const pathsByLease = new Map(listedLeases.map((lease) => [lease, []]));
@@ -205,16 +207,22 @@ function findLeases(keys, listedLeases, match) {
     pathsByLease.get(lease).push(path);
   }
   const isMatch = (text) => text.includes(match);
+  // kvctl pads an ID with zeros.
+  const isIdMatch = (id) =>
+    id.padStart(ID_DIGITS, "0").includes(match.trim().toLowerCase());
   const leases = [...pathsByLease]
     .map(([lease, allPaths]) => {
       const id = leaseId(lease);
-      const paths = isMatch(id) ? allPaths : allPaths.filter(isMatch);
+      const paths = isIdMatch(id) ? allPaths : allPaths.filter(isMatch);
       return { lease, id, paths: paths.sort(), keyCount: allPaths.length };
     })
-    .filter(({ id, paths }) => paths.length > 0 || isMatch(id))
-    .sort((a, b) => (a.id < b.id ? -1 : 1));
+    .filter(({ id, paths }) => paths.length > 0 || isIdMatch(id))
+    .sort((a, b) => !a.keyCount - !b.keyCount || (a.id < b.id ? -1 : 1));
+  const ownerOf = (path) => leaseId(keys.leaseByPath.get(path));
   const locks = [...keys.locks.values()]
-    .filter(({ paths }) => [...paths].some(isMatch))
+    .filter(({ paths }) =>
+      [...paths].some((path) => isMatch(path) || isIdMatch(ownerOf(path))),
+    )
     .sort((a, b) => (a.name < b.name ? -1 : 1));
   return { leases, locks };
 }

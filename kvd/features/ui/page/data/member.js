@@ -4,7 +4,7 @@ import { clamp, memberTime, setClock } from "../lib/format.js";
 import { queryString } from "../lib/paths.js";
 import { intercepted, isFinal, requestPrivate } from "./http.js";
 import { discardQueries, refreshQueries } from "./query.js";
-import { credentials, discardUserStates, loginOf, session } from "./session.js";
+import { credentials, discardUserStates, session } from "./session.js";
 
 const STATUS_MS = 900; // The next tick of the query loop makes this a second.
 const STATUS_SILENCE_MS = 10_000;
@@ -12,6 +12,7 @@ const STATUS_SILENCE_MS = 10_000;
 const ROLLBACK_POLLS = 3;
 const CLIENTS_MS = 2000;
 const MEMBERS_MS = 60_000;
+const PRESENT_MS = 4000;
 const CHART_MS_MIN = 2000;
 const CHART_MS_MAX = 30_000;
 const CHART_STEPS = 360;
@@ -66,8 +67,6 @@ export const isGuardDenial = (error) => isFinal(error) && error.code !== "sign-i
 
 /** Start over if a response is for another cluster or login than the loaded data. */
 function checkOwner({ cluster_id: clusterId, login }) {
-  // During a rolling upgrade, a load balancer may choose a member that reports neither.
-  if (clusterId === undefined) return;
   const owner = `${clusterId} ${login}`;
   dataOwner ??= owner;
   if (owner === dataOwner) return;
@@ -86,6 +85,11 @@ async function requestSession(endpoint, source, context) {
     return response;
   } catch (error) {
     if (context.signal.aborted || !isFinal(error)) throw error;
+    if (error.code === "signed-out") {
+      // All queries start over as a guest.
+      forgetSession();
+      throw error;
+    }
     deniedEndpoint = endpoint;
     // The site's next user must not inherit the password that was entered in this tab.
     if (isGuardDenial(error)) credentials.clear();
@@ -107,7 +111,7 @@ export const meSource = {
     if (deniedEndpoint === "status") await requestSession("status", meSource, context);
     const me = await requestSession("me", meSource, context);
     // A guest may be the same user, whose login has expired.
-    if (loginOf(me)) discardUserStates({ except: loginOf(me) });
+    if (me.login) discardUserStates({ except: me.login });
     const isSameScope = scopeOf(me) === scopeOf(session.me);
     session.me = me;
     setClock(me.time);
@@ -149,7 +153,7 @@ export function signOut() {
   forgetSession();
 }
 
-/** The source of the member's heaviest clients. */
+/** The source of all members' heaviest clients. */
 export const clientsSource = {
   key: ["clients"],
   isOutdated: (_, ageMs) => ageMs >= CLIENTS_MS,
@@ -159,17 +163,43 @@ export const clientsSource = {
 const readCluster = (range, context) =>
   requestPrivate(`cluster?${queryString(range)}`, context);
 
+// An empty time range leaves out the metrics.
+const readPresent = (context) =>
+  readCluster({ from: Math.round(memberTime()) }, context);
+
 /** The source of the list of members. */
 export const membersSource = {
   key: ["members"],
   lane: "detail",
   isOutdated: (_, ageMs) => ageMs >= MEMBERS_MS,
-  async load(context) {
-    // An empty time range leaves out the metrics.
-    const { members } = await readCluster({ from: session.status.time }, context);
-    return members;
-  },
+  load: async (context) => (await readPresent(context)).members,
 };
+
+/** Return a string that changes with the leader, the members and their health. */
+function currentSituation() {
+  const { health, leader, members, healthy } = session.status ?? {};
+  return JSON.stringify([health?.title, leader, members, healthy]);
+}
+
+/** Return a source that reloads after `intervalMs`, and when the situation changes. */
+const situationSource = (key, intervalMs, load) => ({
+  key,
+  isOutdated: ({ situation }, ageMs) =>
+    ageMs >= intervalMs || situation !== currentSituation(),
+  async load(context, previous) {
+    const situation = currentSituation();
+    return { ...(await load(context, previous)), situation };
+  },
+});
+
+/** The source of the cluster's present state, as `{cluster}` without any history. */
+export const presentSource = situationSource(
+  ["present"],
+  PRESENT_MS,
+  async (context) => ({
+    cluster: await readPresent(context),
+  }),
+);
 
 /** Read the last `lengthMs`, but nothing before the cluster's known history starts. */
 async function readRecentCluster(lengthMs, historyStart, context) {
@@ -189,19 +219,13 @@ async function readRecentCluster(lengthMs, historyStart, context) {
  */
 export function clusterSource({ from, to, lengthMs = to - from }) {
   const endsNow = from === undefined;
-  const currentHealth = () => session.status?.health.title;
   // Reloading sooner would hardly move the charts.
   const intervalMs = clamp(lengthMs / CHART_STEPS, CHART_MS_MIN, CHART_MS_MAX);
-  return {
-    key: ["cluster", from, lengthMs],
-    isOutdated: ({ health }, ageMs) =>
-      ageMs >= intervalMs || health !== currentHealth(),
-    async load(context, previous) {
-      const health = currentHealth();
-      const result = endsNow
-        ? await readRecentCluster(lengthMs, previous?.historyStart, context)
-        : { cluster: await readCluster({ from, to }, context) };
-      return { ...result, endsNow, health };
-    },
+  const load = async (context, previous) => {
+    const result = endsNow
+      ? await readRecentCluster(lengthMs, previous?.historyStart, context)
+      : { cluster: await readCluster({ from, to }, context) };
+    return { ...result, endsNow };
   };
+  return situationSource(["cluster", from, lengthMs], intervalMs, load);
 }

@@ -1,15 +1,33 @@
 import { binaryOf } from "../lib/bytes.js";
 import { INDEX_TERMS } from "../lib/paths.js";
 
-// The password and the v3 token are kept only for the lifetime of this tab.
+// The password and the v3 token last only while this tab stays on this page.
 const STORAGE_KEY = `kvd${location.pathname}`;
 
 /** The stored `{user, password, token}`. `get` returns null if there are none. */
 export const credentials = {
   get: () => JSON.parse(sessionStorage.getItem(STORAGE_KEY)),
-  set: (login) => sessionStorage.setItem(STORAGE_KEY, JSON.stringify(login)),
+  set(login) {
+    credentials.wereRejected = false;
+    sessionStorage.setItem(STORAGE_KEY, JSON.stringify(login));
+  },
   clear: () => sessionStorage.removeItem(STORAGE_KEY),
+  /** Whether the last ones were cleared because they had stopped working. */
+  wereRejected: false,
 };
+
+// Each member is an origin with its own storage, which signing out at another member
+// cannot reach. A login therefore survives a reload, but not leaving the page. Browsers
+// without "pageswap" forget it when they come back.
+addEventListener("pageswap", ({ activation }) => {
+  if (activation?.navigationType !== "reload") credentials.clear();
+});
+addEventListener("pageshow", ({ persisted }) => {
+  if (persisted) credentials.clear();
+});
+if (performance.getEntriesByType("navigation")[0]?.type !== "reload") {
+  credentials.clear();
+}
 
 /** The latest responses of the `me` and `status` endpoints. member.js sets them. */
 export const session = { me: null, status: null };
@@ -38,9 +56,6 @@ export function promptSignIn(reason = "") {
   dispatchEvent(new CustomEvent(SIGN_IN_EVENT, { detail: reason }));
 }
 
-/** Return the login name of `me`. Before 27.2.3, members omit `login`. */
-export const loginOf = (me) => me.login ?? me.user;
-
 // For each call of `perUser`, its states by login name.
 const userStates = [];
 
@@ -49,7 +64,7 @@ export function perUser(create) {
   const states = new Map();
   userStates.push(states);
   return () => {
-    const login = loginOf(session.me);
+    const { login } = session.me;
     if (!states.has(login)) states.set(login, create());
     return states.get(login);
   };

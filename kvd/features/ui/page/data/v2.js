@@ -1,7 +1,14 @@
 // The v2 store, through /v2/keys.
 
 import { binaryOf, decodeValue, previewOf, snapshotOf } from "../lib/bytes.js";
-import { encodePath, nameOf, queryString, withSlash } from "../lib/paths.js";
+import {
+  cleanPath,
+  encodePath,
+  nameOf,
+  parentOf,
+  queryString,
+  withSlash,
+} from "../lib/paths.js";
 import { ApiError, forbidden, HEARTBEATS, requestPublic } from "./http.js";
 import { basicAuthorization, session, storeIndex } from "./session.js";
 
@@ -12,16 +19,25 @@ const ERROR_CODES = {
   101: "conflict",
   104: "not-a-directory",
   105: "conflict",
+  108: "not-empty",
   110: "forbidden",
   401: "compacted",
 };
 
-/** Send a request for a key, and return its Exchange. Throws ApiError if it fails. */
-export async function requestV2(path, { params, headers, ...init }, context) {
+/**
+ * Send a request for a key, and return its Exchange. Throws ApiError if it fails.
+ *
+ * `api` is the segment of the URL after "/v2/".
+ */
+export async function requestV2(
+  path,
+  { api = "keys", params, headers, ...init },
+  context,
+) {
   // A user who exists only in v3 would be rejected, even where a guest has access.
   const authorization = session.me.v2_login && basicAuthorization();
   const response = await requestPublic(
-    `v2/keys${encodePath(path)}?${queryString(params)}`,
+    `v2/${api}${encodePath(path)}?${queryString(params)}`,
     { ...init, headers: { ...authorization, ...headers } },
     context,
   );
@@ -49,11 +65,15 @@ function permittedSpelling(path, { recursive = false } = {}) {
 }
 
 /** Return `{node, index}`, without a node if the path does not exist. */
-async function readNode(path, params, context) {
+async function readNode(path, { api, ...params }, context) {
   try {
     // queryString() omits false, and a read without this parameter needs a quorum.
     const quorum = String(Boolean(params.quorum));
-    const response = await requestV2(path, { params: { ...params, quorum } }, context);
+    const response = await requestV2(
+      path,
+      { api, params: { ...params, quorum } },
+      context,
+    );
     const { node } = await response.json(RESPONSE_BYTES_MAX);
     return { node, index: indexOf(response) };
   } catch (error) {
@@ -100,7 +120,8 @@ async function readEntry(path, { quorum }, context) {
     createdIndex: created,
     modifiedIndex: modified,
   } = node;
-  const facts = { index, created, modified, countdown: countdownOf(node) };
+  const countdown = countdownOf(node);
+  const facts = { index, created, modified, countdown, isReadable: Boolean(spelling) };
   if (node.dir) {
     const children = nodes.map(toChild).sort((a, b) => (a.name < b.name ? -1 : 1));
     return { kind: "directory", ...facts, children, count: children.length };
@@ -114,6 +135,32 @@ const readablePaths = () =>
     label,
     path: label.replace(/\/?\*$/, "") || "/",
   }));
+
+/** Return the nodes and all that are below them. */
+function withDescendants(tops) {
+  const found = [...tops];
+  // The loop also visits the nodes that it appends. Recursion could overflow the stack.
+  for (const { nodes = [] } of found) {
+    for (const child of nodes) found.push(child);
+  }
+  return found;
+}
+
+/**
+ * Count all that is below a directory, as `{keys, directories, hasHidden, index}`.
+ *
+ * `hasHidden` says whether hidden keys are included, which only root may list.
+ */
+export async function countContents(path, context) {
+  const hasHidden = session.me.is_root;
+  const subtree = permittedSpelling(path, { recursive: true });
+  if (!subtree) throw new ApiError(403, "forbidden", "You may not read all of it.");
+  const params = { api: hasHidden ? "export" : "keys", recursive: true };
+  const { node, index } = await readNode(subtree, params, context);
+  const nodes = withDescendants(node?.nodes ?? []);
+  const directories = nodes.filter(({ dir }) => dir).length;
+  return { keys: nodes.length - directories, directories, hasHidden, index };
+}
 
 async function readNames(_start, context) {
   const index = storeIndex("v2");
@@ -135,11 +182,8 @@ async function readNames(_start, context) {
     );
     if (node) found.push(node);
   }
-  // The loop also visits the nodes that it appends. Recursion could overflow the stack.
-  for (const { nodes = [] } of found) {
-    for (const child of nodes) found.push(child);
-  }
-  return { names: found.map(({ key }) => key).filter(Boolean), next: null, index };
+  const names = withDescendants(found).map(({ key }) => key);
+  return { names: names.filter(Boolean), next: null, index };
 }
 
 function kindOf({ action, prevNode }) {
@@ -160,16 +204,16 @@ const toChange = (event, withBytes) => ({
   index: event.node.modifiedIndex,
   action: event.action,
   kind: kindOf(event),
-  dir: event.node.dir,
+  dir: event.node.dir ?? event.prevNode?.dir,
   ttl: event.node.ttl,
-  before: nodeSnapshot(event.prevNode),
+  before: nodeSnapshot(event.prevNode, { withBytes }),
   after: nodeSnapshot(event.node, { withBytes }),
 });
 
 /**
  * Yield the next update after the cursor, up to index `end`, and advance the cursor.
  */
-async function* replayOne(openWatch, cursor, end, withBytes) {
+async function* replayOne(openWatch, cursor, end, toUpdate) {
   try {
     const response = await openWatch({ waitIndex: cursor.after + 1 });
     if (response.headers.has("Kvd-Waiting")) {
@@ -177,9 +221,9 @@ async function* replayOne(openWatch, cursor, end, withBytes) {
       cursor.after = end;
       return;
     }
-    const change = toChange(await response.json(), withBytes);
-    if (change.index <= end) yield { changes: [change] };
-    cursor.after = Math.min(end, change.index);
+    const event = await response.json();
+    if (event.node.modifiedIndex <= end) yield toUpdate(event);
+    cursor.after = Math.min(end, event.node.modifiedIndex);
   } catch (error) {
     if (error.code !== "compacted") throw error;
     const [, oldest] = /\[(\d+)\//.exec(error.details.cause);
@@ -189,7 +233,32 @@ async function* replayOne(openWatch, cursor, end, withBytes) {
   }
 }
 
-async function* watch({ path, recursive, withBytes }, cursor, context) {
+/** Return the path to watch for a target. The API knows only whole segments. */
+function watchedPath({ path, isPartial }) {
+  const whole = cleanPath(path);
+  const parent = parentOf("v2", whole);
+  // A directory's watch does not report its hidden keys.
+  const needsParent =
+    isPartial && !path.endsWith("/") && !nameOf(whole).startsWith("_");
+  return needsParent && permittedSpelling(parent, { recursive: true }) ? parent : whole;
+}
+
+/** Return whether a Change is at or below a target, or removes a directory above it. */
+function concerns({ path, dir, kind }, target) {
+  const whole = cleanPath(target.path);
+  const isPartial = target.isPartial && !target.path.endsWith("/");
+  if (path === whole || path.startsWith(isPartial ? whole : withSlash(whole)))
+    return true;
+  const isRemoval = kind === "deleted" || kind === "expired";
+  return Boolean(dir) && isRemoval && whole.startsWith(withSlash(path));
+}
+
+async function* watch(target, cursor, context) {
+  const { recursive, withBytes } = target;
+  const path = watchedPath(target);
+  const toUpdate = (event) => ({
+    changes: [toChange(event, withBytes)].filter((change) => concerns(change, target)),
+  });
   const subtree = recursive && permittedSpelling(path, { recursive });
   const spelling = subtree || permittedSpelling(path);
   if (!spelling) throw forbidden(path);
@@ -200,13 +269,15 @@ async function* watch({ path, recursive, withBytes }, cursor, context) {
   // A stream cannot start in the past, so earlier changes are fetched one by one.
   const stream = await openWatch({ stream: true });
   const start = indexOf(stream);
-  while (cursor.after < start) yield* replayOne(openWatch, cursor, start, withBytes);
+  while (cursor.after < start) yield* replayOne(openWatch, cursor, start, toUpdate);
   yield { isLive: true };
   for await (const event of stream.lines()) {
-    yield { changes: [toChange(event, withBytes)] };
+    // As in etcd, a stream reports the removal of its own key twice.
+    if (event.node.modifiedIndex <= cursor.after) continue;
+    yield toUpdate(event);
     cursor.after = event.node.modifiedIndex;
   }
 }
 
 /** The v2 implementation of the Store in keys.js. */
-export const v2 = { readEntry, readNames, readablePaths, watch };
+export const v2 = { readEntry, readNames, readablePaths, watch, watchedPath };

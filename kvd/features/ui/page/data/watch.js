@@ -114,8 +114,8 @@ class Watch {
         return;
       }
       if (isLive) this.#onStatus(LIVE);
-      else if (changes) onChanges(changes);
-      else onMissed(missedUntil);
+      else if (!changes) onMissed(missedUntil);
+      else if (changes.length) onChanges(changes);
     }
   }
 }
@@ -128,8 +128,9 @@ class Watch {
  * @param {string} target.path
  * @param {number} target.after Changes after this index are reported.
  * @param {boolean} [target.recursive]
+ * @param {boolean} [target.isPartial] Whether a v2 path may end inside a name.
  * @param {boolean} [target.withPrevious] Whether v3 changes need their `before`.
- * @param {boolean} [target.withBytes] Whether v2 changes need `after.binary`.
+ * @param {boolean} [target.withBytes] Whether v2 changes need their whole values.
  * @param {(changes: Change[]) => void} target.onChanges
  * @param {(index: number) => void} target.onMissed The member has discarded the
  *   changes up to this index.

@@ -1,15 +1,15 @@
 // Writes to the v2 and v3 stores. They are never retried. They are conditional, so a
-// concurrent change is reported and not overwritten. The exceptions are a forced
-// deletion, and that of a v2 directory.
+// concurrent change is reported and not overwritten. The exception is a forced
+// deletion. The v2 API has no condition for a directory, so that is counted again.
 
 import { binaryOf, hexOf } from "../lib/bytes.js";
-import { parentOf } from "../lib/paths.js";
+import { parentOf, topOf } from "../lib/paths.js";
 import { useLayoutEffect, useState } from "../lib/preact.js";
 import { callV3 } from "./gateway.js";
 import { ApiError, isFinal } from "./http.js";
 import { secondsLeft, stores } from "./keys.js";
 import { refreshQueries } from "./query.js";
-import { requestV2 } from "./v2.js";
+import { countContents, requestV2 } from "./v2.js";
 import { prefixRange, rangeFields } from "./v3.js";
 
 /**
@@ -18,11 +18,13 @@ import { prefixRange, rangeFields } from "./v3.js";
  * @typedef {object} Outcome
  * @property {"applied" | "conflict" | "rejected" | "unknown"} state
  * @property {string} [message] Why the write was rejected, or its result is unknown.
+ * @property {string} [parent] After a deletion, the nearest remaining directory.
  */
 
 // No data arrives while a value is uploaded, which can take long on a slow link.
 const CONTEXT = { silenceMs: 60_000 };
 const FORM = { "Content-Type": "application/x-www-form-urlencoded" };
+const NOT_EMPTY = "This directory has hidden or new keys. Cancel, or delete them too.";
 
 async function writeV2(method, path, params, body) {
   const response = await requestV2(
@@ -40,7 +42,10 @@ async function transact(compare, operation) {
   if (!succeeded) throw new ApiError(412, "conflict", "The comparison failed.");
 }
 
-function putV2({ path, binary, base, ttl }) {
+function putV2({ path, binary, base, ttl, isDirectory }) {
+  if (isDirectory) {
+    return writeV2("PUT", path, { dir: true, prevExist: "false", ttl: ttl || null });
+  }
   const condition = base ? { prevIndex: base.modified } : { prevExist: "false" };
   const keptTtl =
     base?.countdown && Math.max(1, Math.ceil(secondsLeft(base.countdown)));
@@ -64,22 +69,50 @@ async function leaseFields({ base, ttl }) {
   }
 }
 
+/** Revoke a new lease, unless the write that seemed to fail has attached its key. */
+async function revokeIfUnused(lease) {
+  const { keys } = await callV3("lease/timetolive", { ID: lease, keys: true }, CONTEXT);
+  if (!keys?.length) await callV3("lease/revoke", { ID: lease }, CONTEXT);
+}
+
 async function putV3(write) {
   const key = btoa(binaryOf(write.path));
   const put = { key, value: btoa(write.binary), ...(await leaseFields(write)) };
   const revision = String(write.base?.modified ?? 0);
-  await transact(
-    { key, result: "EQUAL", mod_revision: revision },
-    { request_put: put },
-  );
+  try {
+    await transact(
+      { key, result: "EQUAL", mod_revision: revision },
+      { request_put: put },
+    );
+  } catch (error) {
+    // A lease that cannot be revoked still expires, and the write's error matters more.
+    if (put.lease && outcomeOf(error).state !== "unknown") {
+      await revokeIfUnused(put.lease).catch(() => {});
+    }
+    throw error;
+  }
 }
 
-function deleteV2({ kind, path, count, modified }, isForced) {
-  const params =
-    kind === "directory"
-      ? { dir: true, recursive: count > 0 }
-      : { prevIndex: isForced ? null : modified };
-  return writeV2("DELETE", path, params);
+async function checkContents(path, shown) {
+  const now = await countContents(path, CONTEXT).catch((error) => {
+    throw new ApiError(
+      error.status,
+      "not-sent",
+      `Nothing was deleted. ${error.message}`,
+    );
+  });
+  if (now.keys > shown.keys || now.directories > shown.directories) {
+    throw new ApiError(412, "conflict", "The directory has grown.");
+  }
+}
+
+async function deleteV2({ kind, path, contents, modified }, isForced) {
+  if (kind !== "directory") {
+    return writeV2("DELETE", path, { prevIndex: isForced ? null : modified });
+  }
+  const isEmpty = contents && contents.keys + contents.directories === 0;
+  if (contents && !isEmpty && !isForced) await checkContents(path, contents);
+  return writeV2("DELETE", path, { dir: true, recursive: isForced || !isEmpty });
 }
 
 function deleteV3({ kind, path, index, modified }, isForced) {
@@ -95,6 +128,7 @@ function deleteV3({ kind, path, index, modified }, isForced) {
 }
 
 function outcomeOf({ status, code, message }) {
+  if (code === "not-empty") return { state: "conflict", message: NOT_EMPTY };
   if (code === "conflict" || code === "not-found") return { state: "conflict" };
   // A timeout, or a proxy's error, can follow a write that the cluster has applied.
   const isRejected = code === "not-sent" || (status >= 400 && status < 500);
@@ -137,6 +171,7 @@ export function isResultOf(entry, { binary, base, ttl, sentAfter }) {
  * @param {object} write Has the `root`, the `path` and the `binary` value.
  * @param {Entry | null} write.base The key as the user saw it, or null to create it.
  * @param {number | null} write.ttl In seconds. 0 removes the TTL, and null keeps it.
+ * @param {boolean} write.isDirectory Whether to create a v2 directory instead.
  * @param {number} write.sentAfter The store's index before the first attempt.
  */
 export function saveKey(write) {
@@ -144,13 +179,24 @@ export function saveKey(write) {
   return settle(write, put(write), (entry) => isResultOf(entry, write));
 }
 
+/** Return the nearest directory above a path. One in v3 ends with its last key. */
+async function findParent({ root, path }) {
+  const parent = parentOf(root, path);
+  if (root === "v2" || parent === topOf(root)) return parent;
+  const entry = await stores[root].readEntry(parent, {}, {}).catch(() => null);
+  return entry?.kind === "missing" ? findParent({ root, path: parent }) : parent;
+}
+
 /**
- * Delete an Entry, and return the Outcome. The Entry must be unchanged, unless it is a
- * v2 directory or the deletion `isForced`.
+ * Delete an Entry, and return the Outcome. Unless the deletion `isForced`, the Entry
+ * must be unchanged, and a v2 directory must not have outgrown its `contents`.
  */
-export function deleteEntry(entry, { isForced }) {
+export async function deleteEntry(entry, { isForced }) {
   const remove = entry.root === "v2" ? deleteV2 : deleteV3;
-  return settle(entry, remove(entry, isForced), ({ kind }) => kind === "missing");
+  const isGone = ({ kind }) => kind === "missing";
+  const outcome = await settle(entry, remove(entry, isForced), isGone);
+  if (outcome.state !== "applied") return outcome;
+  return { ...outcome, parent: await findParent(entry) };
 }
 
 /**

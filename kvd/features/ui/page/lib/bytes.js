@@ -70,12 +70,13 @@ export function decodeValue(binary) {
 
 /**
  * Return a value for a list of changes: its `size`, and its `text` unless it is long or
- * binary. `withBytes` adds the whole `binary` string, which only a short list affords.
+ * binary. `withBytes` keeps all of `decodeValue`, which only a short list affords.
  */
 export function snapshotOf(binary, { withBytes = false } = {}) {
+  if (withBytes) return decodeValue(binary);
   const size = binary.length;
   const text = size <= SNAPSHOT_BYTES_MAX ? printableText(binary) : undefined;
-  return withBytes ? { size, text, binary } : { size, text };
+  return { size, text };
 }
 
 /** Return whether all bytes of a snapshot or an Entry are known. */

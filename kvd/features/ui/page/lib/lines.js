@@ -3,6 +3,7 @@
 // A line is an array of [className, text] tokens.
 
 import { hexOf } from "./bytes.js";
+import { codePointMark, INVISIBLE } from "./names.js";
 
 const PLAIN = "";
 const PUNCTUATION = "p";
@@ -15,7 +16,6 @@ const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 const JSON_ESCAPE = /\\ud[89ab]\w\w\\ud[c-f]\w\w|\\u\w{4}|\\[^/]/gi;
 // These would be invisible, or would change how the surrounding text reads.
 const KEPT_ESCAPED = /["\\\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/u;
-const INVISIBLE = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/gu;
 const TRAILING_SPACES = /(?<! ) +(?=\r?$)/;
 const MARKS = { "\r": "«CR»", "\t": "→\t" };
 const INDENT_LEVELS_MAX = 40;
@@ -195,10 +195,7 @@ export function diffExactly(before, after) {
   return hasSameLayout ? diffValues(before, after) : diffStoredLines(before, after);
 }
 
-function markOf(character) {
-  const code = character.codePointAt(0).toString(16).toUpperCase();
-  return MARKS[character] ?? `«U+${code.padStart(4, "0")}»`;
-}
+const markOf = (character) => MARKS[character] ?? codePointMark(character);
 
 /** Replace a line's invisible characters and trailing spaces with visible marks. */
 export const markInvisible = (line) =>

@@ -65,12 +65,27 @@ export const link = {
   keys: (root, path) => `${root === "v3" ? "#/v3/" : "#/keys"}${encodePath(path)}`,
   cluster: (params = {}) => withQuery("#/cluster", params),
   events: (params = {}) => withQuery("#/events", params),
+  leases: (params = {}) => withQuery("#/leases", params),
+  clients: (params = {}) => withQuery("#/clients", params),
 };
 
 /** Go to a URL fragment. `replace` avoids a new entry in the browser's history. */
 export function navigate(hash, { replace = false } = {}) {
   if (replace) location.replace(hash);
   else location.hash = hash;
+}
+
+/** Make the URL link to the current view, without a navigation. */
+export const updateLink = (hash) => history.replaceState(history.state, "", hash);
+
+// The results of `viewState`, by the ID in `history.state`.
+const viewStates = new Map();
+
+/** Return an object that belongs to the current entry of the browser's history. */
+export function viewState() {
+  if (history.state === null) history.replaceState(Math.random(), "");
+  if (!viewStates.has(history.state)) viewStates.set(history.state, {});
+  return viewStates.get(history.state);
 }
 
 /** Return the path of a key space's top directory. */
@@ -108,6 +123,19 @@ export function ancestorsOf(root, path) {
 
 /** Return the last segment of a path. It is empty for a directory such as "a//". */
 export const nameOf = (path) => path.replace(/\/$/, "").split("/").pop();
+
+/** Return a v2 path as the member understands it, without "//", "." or "..". */
+export function cleanPath(path) {
+  const segments = [];
+  for (const segment of path.split("/")) {
+    if (segment === "..") segments.pop();
+    else if (segment !== "" && segment !== ".") segments.push(segment);
+  }
+  return `/${segments.join("/")}`;
+}
+
+/** Return the other of the two key spaces. */
+export const otherRoot = (root) => (root === "v3" ? "v2" : "v3");
 
 /** Return a path with a final slash. */
 export const withSlash = (path) => (path.endsWith("/") ? path : `${path}/`);

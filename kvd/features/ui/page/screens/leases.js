@@ -3,9 +3,10 @@
 import { leaseTimesSource, lockSource, useLeases } from "../data/leases.js";
 import { useQueries, useQuery } from "../data/query.js";
 import { format } from "../lib/format.js";
-import { link } from "../lib/paths.js";
-import { html, useState } from "../lib/preact.js";
+import { link, navigate } from "../lib/paths.js";
+import { html, useLayoutEffect, useState } from "../lib/preact.js";
 import { Button } from "../widgets/controls.js";
+import { Name } from "../widgets/name.js";
 import { Failure, Pending, Ttl, Waiting, WatchNotice } from "../widgets/status.js";
 import { Table } from "../widgets/table.js";
 
@@ -14,8 +15,8 @@ const KEYS_SHOWN = 3;
 const LOCK_HEADINGS = ["Name", "Holders", "Next in line", "Waiters", "Fencing token"];
 const LEASE_HEADINGS = ["ID", "Keys", "Expires in", "Granted TTL"];
 
-const KeyLink = ({ path, children = path }) =>
-  html`<a class="mono" href=${link.keys("v3", path)}>${children}</a>`;
+const KeyLink = ({ path, text = path }) =>
+  html`<a class="mono" href=${link.keys("v3", path)}><${Name} text=${text} /></a>`;
 
 const More = ({ count }) =>
   count > 0 && html`<div class="dim">and ${format.number(count)} more</div>`;
@@ -25,7 +26,7 @@ function Contender({ path, id, group, limit, preview }) {
   const tag = group && html`<span class="tag">${role}</span> `;
   return html`
     <div>
-      <${KeyLink} path=${path}>${id}<//> ${tag}<span class="dim">${preview}</span>
+      <${KeyLink} path=${path} text=${id} /> ${tag}<span class="dim">${preview}</span>
     </div>`;
 }
 
@@ -34,7 +35,7 @@ const Contenders = ({ shown, count }) => html`
   <${More} count=${count - shown.length} />`;
 
 function lockRow({ name, query }) {
-  const title = html`<${KeyLink} path="${name}/">${name}<//>`;
+  const title = html`<${KeyLink} path="${name}/" text=${name} />`;
   if (!query.data || query.error) {
     return [title, html`<${Pending} error=${query.error} />`, null, null, null];
   }
@@ -123,8 +124,13 @@ const NoAccess = ({ user }) => html`
     ${user ? `${user} cannot read any v3 keys.` : "Sign in to see leases."}
   </p>`;
 
-function Leases({ me }) {
-  const [match, setMatch] = useState("");
+function Leases({ route, me }) {
+  const [match, setMatch] = useState(route.params.match ?? "");
+  useLayoutEffect(() => setMatch(route.params.match ?? ""), [route]);
+  const onInput = ({ target }) => {
+    setMatch(target.value);
+    navigate(link.leases({ match: target.value }), { replace: true });
+  };
   const label = "Filter by key or lease ID";
   const content = me.read.v3.length
     ? html`<${Results} match=${match} />`
@@ -139,7 +145,8 @@ function Leases({ me }) {
             type="search"
             placeholder=${label}
             aria-label=${label}
-            onInput=${(event) => setMatch(event.target.value)}
+            value=${match}
+            onInput=${onInput}
           />
         </header>
         ${content}

@@ -4,7 +4,7 @@
 import { existenceSource, namesSource } from "../data/keys.js";
 import { useQuery } from "../data/query.js";
 import { format } from "../lib/format.js";
-import { link, nameContains, navigate } from "../lib/paths.js";
+import { cleanPath, link, nameContains, navigate, otherRoot } from "../lib/paths.js";
 import {
   html,
   useLayoutEffect,
@@ -15,11 +15,11 @@ import {
 } from "../lib/preact.js";
 import { Button, Icon } from "../widgets/controls.js";
 import { keyHandler, useShortcuts } from "../widgets/keyboard.js";
+import { Name } from "../widgets/name.js";
 import { ManualRefresh } from "../widgets/status.js";
+import { focusContent } from "./place.js";
 
 const TYPING_MS = 250;
-const SEARCH_CHARACTERS_MIN = 2;
-const HITS_SHOWN = 12;
 const HITS_MAX = 200;
 const UNCONFIRMED_NAMES_MAX = 100_000;
 const NAMES_MAX = 2_000_000;
@@ -39,19 +39,27 @@ function createMatcher(text) {
   return ({ batches }) => batches.flatMap(searchBatch).slice(0, HITS_MAX);
 }
 
+function findV2Path(names, text) {
+  const path = cleanPath(text);
+  const exists = path === "/" || names?.batches.some((batch) => batch.includes(path));
+  return exists ? path : undefined;
+}
+
 /**
- * Search the names of a store once typing pauses: `{query, hits, isKey, isFinished}`.
+ * Search the names of a store once typing pauses: `{query, hits, exact, isFinished}`.
  *
- * It stops early if the text is a key or the store is large, and then has `searchAll`.
+ * `exact` is the path that the text names, if that exists.
+ * The search stops early if the text is a key or the store is large, and then has
+ * `searchAll`.
  */
 function useSearch(root, typed) {
   const [text, setText] = useState("");
   const typingTimer = useTimer(() => setText(typed), TYPING_MS);
   useLayoutEffect(typingTimer.restart, [typed]);
   const findHits = useMemo(() => createMatcher(text), [text]);
-  const isActive = Math.min(text.length, typed.length) >= SEARCH_CHARACTERS_MIN;
+  const isActive = text !== "" && typed !== "";
   const existence = useQuery(isActive && root === "v3" && existenceSource(text));
-  const isKey = existence.data?.exists;
+  const isKey = existence.data?.path === text;
   const [confirmedText, setConfirmedText] = useState(null);
   const canContinue = (names) =>
     names.next !== null && names.count < NAMES_MAX && findHits(names).length < HITS_MAX;
@@ -61,10 +69,11 @@ function useSearch(root, typed) {
   const query = useQuery(isActive && namesSource(root, wantsMore));
   if (!isActive || text !== typed) return { hits: [], isFinished: false };
   const hits = query.data ? findHits(query.data) : [];
-  const isFinished = query.state !== "loading";
+  const isFinished = query.state !== "loading" && existence.state !== "loading";
+  const exact = root === "v3" ? existence.data?.path : findV2Path(query.data, text);
   const hasStopped = isFinished && query.data && canContinue(query.data);
   const searchAll = hasStopped && (() => setConfirmedText(text));
-  return { query, hits, isKey, isFinished, searchAll };
+  return { query, hits, exact, isFinished, searchAll };
 }
 
 function describeSearch({ query, hits, isFinished }) {
@@ -77,32 +86,43 @@ function describeSearch({ query, hits, isFinished }) {
   return `${hits.length === HITS_MAX ? "At least " : ""}${matches} in ${names}`;
 }
 
+const pathsOf = ({ exact, hits }) => [...new Set([exact, ...hits])].filter(Boolean);
+
 /**
- * Return the `choices` to offer, and the position of the one that Enter opens.
- *
- * That is the only match, if there is just one. `best` is null until the search can
- * tell.
+ * Return the `search` for text, the `choices` as `{root, path}`, and whether the first
+ * choice `isFinal`. The other key space is searched if this one has no match.
  */
-function suggest(root, text, { hits, isKey, isFinished, searchAll }) {
-  const isPath = text.startsWith("/") || (root === "v3" && text !== "");
-  const others = hits.filter((path) => path !== text).slice(0, HITS_SHOWN);
-  const choices = isPath ? [text, ...others] : others;
-  const isLiteral =
-    text.length < SEARCH_CHARACTERS_MIN || text.endsWith("/") || hits.includes(text);
-  if (isLiteral || isKey || searchAll || hits.length > 1) return { choices, best: 0 };
-  return { choices, best: isFinished ? Math.max(0, choices.length - 1) : null };
+function useChoices(root, roots, text) {
+  const search = useSearch(root, text);
+  const other = otherRoot(root);
+  const isFruitless = search.isFinished && !pathsOf(search).length;
+  const needsOther = isFruitless && !search.searchAll && roots.includes(other);
+  const otherSearch = useSearch(other, needsOther ? text : "");
+  const choices = [
+    ...pathsOf(search).map((path) => ({ root, path })),
+    ...pathsOf(otherSearch).map((path) => ({ root: other, path, label: other })),
+  ];
+  // No search finds a hidden key, or the history of a deleted one.
+  const literal = { root, path: root === "v2" ? cleanPath(text) : text, label: "Open" };
+  if (text && !search.exact) choices.push(literal);
+  const isFinished = (needsOther ? otherSearch : search).isFinished;
+  return { search, choices, isFinal: Boolean(search.exact) || isFinished };
 }
 
-function Suggestions({ isOpen, text, search, choices, selected, onChoose }) {
-  const renderChoice = (path, position) => html`
+function Suggestions({ isOpen, search, choices, selected, onChoose }) {
+  useLayoutEffect(() => {
+    document.getElementById(`hit-${selected}`)?.scrollIntoView({ block: "nearest" });
+  }, [selected]);
+  const renderChoice = (choice, position) => html`
     <li
-      key=${path}
+      key=${choice.root + choice.path}
       id="hit-${position}"
       role="option"
       aria-selected=${position === selected}
-      onClick=${() => onChoose(path)}
+      onClick=${() => onChoose(choice)}
     >
-      ${path === text && html`<span class="dim">Open </span>`}${path}
+      ${choice.label && html`<span class="dim">${choice.label} </span>`}
+      <${Name} text=${choice.path} />
     </li>`;
   const searchAllButton = html`
     <p><${Button} onClick=${search.searchAll}>Search all names<//></p>`;
@@ -120,25 +140,24 @@ function Suggestions({ isOpen, text, search, choices, selected, onChoose }) {
     </div>`;
 }
 
-/** Return the props of `Suggestions`, and the `listeners` for the input in `field`. */
-function useCombobox(root, field) {
+/** Return the props of `Suggestions`, and the `listeners` for the input. */
+function useCombobox(root, roots) {
   const [text, setText] = useState("");
   // "closed", "open", or "submitted" while Enter waits for the search.
   const [state, setState] = useState("closed");
   const [picked, setPicked] = useState(null);
   const isOpen = state !== "closed" && text !== "";
-  const search = useSearch(root, isOpen ? text : "");
-  const { choices, best } = suggest(root, text, search);
-  const isDecided = (picked ?? best) !== null;
-  const selected = picked ?? best ?? 0;
+  const { search, choices, isFinal } = useChoices(root, roots, isOpen ? text : "");
+  const isDecided = picked !== null || isFinal;
+  const selected = picked ?? 0;
 
   const clear = () => {
     setText("");
     setState("closed");
-    field.current.blur();
+    focusContent();
   };
-  const onChoose = (path = choices[selected] ?? `/${text}`) => {
-    if (text) navigate(link.keys(root, path));
+  const onChoose = (choice = choices[selected]) => {
+    if (choice) navigate(link.keys(choice.root, choice.path));
     clear();
   };
   const move = (step) => {
@@ -169,7 +188,7 @@ function useCombobox(root, field) {
 /** The search field for the key space `root`, which is one of the user's `roots`. */
 export function Find({ root, roots }) {
   const field = useRef(null);
-  const { listeners, ...suggestions } = useCombobox(root, field);
+  const { listeners, ...suggestions } = useCombobox(root, roots);
   const { isOpen, text, choices, selected } = suggestions;
   useShortcuts({ "/": () => field.current.focus() });
   const label = roots.length > 1 ? `Go to a ${root} key` : "Go to a key";

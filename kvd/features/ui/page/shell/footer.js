@@ -1,7 +1,7 @@
 // The footer, which says how current the screen is, and the banner for an outage.
 
 import { screenFreshness } from "../data/query.js";
-import { hasLostQuorum, storeIndex } from "../data/session.js";
+import { hasLostQuorum, session, storeIndex } from "../data/session.js";
 import { capitalize, format } from "../lib/format.js";
 import { INDEX_TERMS, withSlash } from "../lib/paths.js";
 import { html, useNow, useState } from "../lib/preact.js";
@@ -44,7 +44,9 @@ export function Footer({ me, isConnected }) {
   return html`
     <footer class="foot ${state}">
       <span>Connected to <b>${me.member}</b>${proxy}</span>
-      <span>${indexTerm} <b>${format.number(storeIndex(me.default_api))}</b></span>
+      <span class="wide">
+        ${indexTerm} <b>${format.number(storeIndex(me.default_api))}</b>
+      </span>
       <span class="freshness">${FRESHNESS_TEXTS[state](since)}</span>
       <span class="keys-help">${shortcuts.areEnabled && HINTS.map(renderHint)}</span>
     </footer>`;
@@ -59,10 +61,9 @@ function isBrowsable(url = "") {
 }
 
 function OtherMembers({ me, members }) {
+  const down = [me.member_id, ...(session.status?.unreachable ?? [])];
   const links = members
-    .filter(
-      ({ id, client_urls: urls }) => id !== me.member_id && isBrowsable(urls?.[0]),
-    )
+    .filter(({ id, client_urls: urls }) => !down.includes(id) && isBrowsable(urls?.[0]))
     .map(
       ({ name, client_urls: [url] }) =>
         html` <a href="${withSlash(url)}ui/${location.hash}">${name}</a>`,

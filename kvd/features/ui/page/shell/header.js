@@ -98,10 +98,12 @@ function UserMenu({ me }) {
       me.auth_method === "host" ? me.user : `${me.user} (client certificate)`;
     return html`<span class="user dim" title=${label}>${label}</span>`;
   }
-  if (me.user && credentials.get()) {
+  // A password outlasts the authentication for which it was entered.
+  const login = credentials.get();
+  if (login) {
     return html`
       <button class="button plain" popovertarget="who">
-        <span class="user">${me.user}</span>
+        <span class="user">${login.user}</span>
       </button>
       <div popover id="who" class="panel">
         <${Button} onClick=${signOut}>Sign out<//>

@@ -1,6 +1,6 @@
 // The route, which is kept in the URL fragment so that every view can be shared.
 
-import { decodePath, topOf } from "../lib/paths.js";
+import { cleanPath, decodePath, topOf } from "../lib/paths.js";
 import { useEventListener, useState } from "../lib/preact.js";
 
 function readParam(pair) {
@@ -21,7 +21,7 @@ export function readRoute(hash, defaultRoot) {
     return { name: "keys", root: "v3", path: decodePath(path.slice(1)), params };
   }
   if (!path) return { name, root: defaultRoot, path: topOf(defaultRoot), params };
-  return { name, root: "v2", path: decodePath(path).replace(/(.)\/$/s, "$1"), params };
+  return { name, root: "v2", path: cleanPath(decodePath(path)), params };
 }
 
 /** Return the URL fragment, and render again when it changes. */

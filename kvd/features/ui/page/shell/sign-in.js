@@ -1,9 +1,12 @@
 // The sign-in form and the notice of an ended login, which replace the screen.
 
 import { signIn } from "../data/member.js";
-import { SIGN_IN_EVENT } from "../data/session.js";
+import { credentials, SIGN_IN_EVENT } from "../data/session.js";
 import { html, useEventListener, useLayoutEffect, useState } from "../lib/preact.js";
 import { Button } from "../widgets/controls.js";
+
+const LOGIN_ENDED =
+  "You were signed out, because your password was changed or your user was deleted.";
 
 /** Return `{isOpen, reason, close}` for the form, which `promptSignIn` opens. */
 export function useSignInPrompt(hash, me) {
@@ -16,12 +19,17 @@ export function useSignInPrompt(hash, me) {
   useLayoutEffect(() => {
     if (me) close();
   }, [hash, me?.user]);
+  useLayoutEffect(() => {
+    if (me?.authentication === false) close();
+  }, [me?.authentication]);
   return { isOpen: reason !== null, reason, close };
 }
 
 /** The form for a user name and a password. `reason` says why it has appeared. */
 export function SignInForm({ reason, onSignedIn }) {
-  const [problem, setProblem] = useState(reason);
+  const [problem, setProblem] = useState(
+    credentials.wereRejected ? LOGIN_ENDED : reason,
+  );
   const submit = async (event) => {
     event.preventDefault();
     const { user, password } = event.target.elements;
@@ -38,7 +46,7 @@ export function SignInForm({ reason, onSignedIn }) {
         <h1>Sign in</h1>
         <p class="dim">
           This cluster requires authentication.
-          Your password is kept only until you close this tab.
+          Your password is kept only until you leave this page.
         </p>
         <label>
           User name

@@ -1,6 +1,7 @@
 // Icons, buttons, and shell commands that the user can copy.
 
-import { encodeName } from "../lib/paths.js";
+import { INVISIBLE } from "../lib/names.js";
+import { CLIENT_URL, encodeName } from "../lib/paths.js";
 import { html, useState, useTimer } from "../lib/preact.js";
 
 const COPIED_MS = 1500;
@@ -49,10 +50,10 @@ export function CopyButton({ text, children = "Copy", ...attributes }) {
 /** Quote one word of a shell command, such as the value of an option. */
 export function quoteWord(text) {
   if (/^[\w@%+=:,./-]+$/.test(text)) return text;
-  // Pasted control characters could start another command.
+  // Pasted control characters could start another command, and others are invisible.
   const escaped = text
     .replace(/[\\']/g, "\\$&")
-    .replace(/\p{C}/gu, (character) => encodeName(character).replaceAll("%", "\\x"));
+    .replace(INVISIBLE, (character) => encodeName(character).replaceAll("%", "\\x"));
   return escaped === text ? `'${text}'` : `$'${escaped}'`;
 }
 
@@ -60,10 +61,17 @@ export function quoteWord(text) {
 export const shellQuote = (text) =>
   (text.startsWith("-") ? "-- " : "") + quoteWord(text);
 
+/** The start of a kvctl command for a key space of this cluster. */
+export const kvctl = (root) =>
+  `kvctl --endpoints ${quoteWord(CLIENT_URL)}${root === "v2" ? " --api 2" : ""}`;
+
+/** Return whether a command can name a path. A shell would cut it at its first NUL. */
+export const isQuotable = (path) => !path.includes("\0");
+
 /** Allow line breaks before slashes and spaces, unless that needs too many elements. */
 function withBreaks(text) {
   if (text.length > WRAPPED_CHARACTERS_MAX) return text;
-  return text.split(/(?=[/ ])/).map((part) => html`${part}<wbr />`);
+  return text.split(/(?<![:/])(?=[/ ])/).map((part) => html`${part}<wbr />`);
 }
 
 /** A shell command with a Copy button. */

@@ -4,6 +4,7 @@ import { html, useLatest, useLayoutEffect } from "../lib/preact.js";
 
 const STORAGE_KEY = "kvd-keys";
 const SEQUENCE_START = "g";
+const COMPOSITION_KEY_CODE = 229;
 
 // Refs to the actions of mounted components. The most recently mounted comes first.
 const bindings = [];
@@ -35,6 +36,8 @@ const hasModifier = (event) => event.ctrlKey || event.altKey || event.metaKey;
 export const keyHandler = (actions) => (event) => {
   const action = actions[event.key];
   if (!action || hasModifier(event) || event.target !== event.currentTarget) return;
+  // Safari ends a composition before the Enter that commits it, but keeps its code.
+  if (event.isComposing || event.keyCode === COMPOSITION_KEY_CODE) return;
   event.preventDefault();
   action();
 };

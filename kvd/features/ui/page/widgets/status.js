@@ -7,6 +7,7 @@ import { session } from "../data/session.js";
 import { format } from "../lib/format.js";
 import { html, useNow } from "../lib/preact.js";
 import { Button } from "./controls.js";
+import { Name } from "./name.js";
 
 /** Gray bars in the place of content that is loading. */
 export const Waiting = () => html`
@@ -80,7 +81,10 @@ export function ReadablePaths({ root, linkTo }) {
   const user = session.me.user || "The guest user";
   const links = stores[root]
     .readablePaths()
-    .map(({ path, label }) => html` <a class="mono" href=${linkTo(path)}>${label}</a>`);
+    .map(
+      ({ path, label }) =>
+        html` <a class="mono" href=${linkTo(path)}><${Name} text=${label} /></a>`,
+    );
   if (!links.length) return html`<p>${user} cannot read any keys here.</p>`;
   return html`<p>${user} can only read${links}.</p>`;
 }

@@ -1,4 +1,5 @@
 import { format } from "../../lib/format.js";
+import { link } from "../../lib/paths.js";
 import { html } from "../../lib/preact.js";
 import { Facts, Table } from "../../widgets/table.js";
 import { milliseconds } from "./metrics.js";
@@ -6,6 +7,9 @@ import { fixedRangeLink, MINUTE } from "./time-range.js";
 
 const STATE_CLASSES = { leader: "tag lead", unreachable: "tag gone" };
 const EVENT_ZOOM_MS = 5 * MINUTE;
+
+// The order of the Clients screen that shows who causes each topic of findings.
+const CLIENT_ORDERS = { quota: "written_bytes", space: "written_bytes", limits: "cpu" };
 
 const formatLatency = (ms) => (ms == null ? "" : milliseconds(ms).join(" "));
 
@@ -47,10 +51,18 @@ export function Members({ members, leader }) {
     <${Table} label="Members" headings=${headings} textColumns=${2} rows=${rows} />`;
 }
 
+function ClientsLink({ about }) {
+  const sort = CLIENT_ORDERS[about];
+  const text = sort === "cpu" ? "Show the heaviest clients" : "Show who writes most";
+  return sort && html`<a href=${link.clients({ sort })}>${text}</a>`;
+}
+
 function Findings({ findings, health }) {
   if (!findings.length) return null;
-  const renderFinding = ({ level, title, text }) => html`
-    <li class=${level === "problem" ? "bad" : ""}><b>${title}</b>${text}</li>`;
+  const renderFinding = ({ level, about, title, text }) => html`
+    <li class=${level === "problem" ? "bad" : ""}>
+      <b>${title}</b>${text}<${ClientsLink} about=${about} />
+    </li>`;
   return html`
     <section>
       <h2>${health.state === "critical" ? "Recommended actions" : "Warnings"}</h2>
@@ -71,7 +83,7 @@ function ClusterEvents({ events }) {
   return html`<ol class="cluster-events">${items}</ol>`;
 }
 
-/** The size of the v3 store. A negative quota means that there is no limit. */
+/** The live data of both APIs. A negative quota means that there is no limit. */
 function StoreSize({ size, quota }) {
   if (!quota || quota < 0) return format.bytes(size);
   const used = size / quota;
@@ -89,7 +101,7 @@ function ClusterFacts({ cluster }) {
     ["v3 revision", format.number(cluster.revision)],
     ["Last backup", backup && (backup.last ? format.when(backup.last) : "none yet")],
     ["Backup lag", backup && `${Math.round(backup.lag / 1000)} s`],
-    ["v3 store", html`<${StoreSize} size=${cluster.size} quota=${cluster.quota} />`],
+    ["Live data", html`<${StoreSize} size=${cluster.size} quota=${cluster.quota} />`],
     ["Version", `kvd ${cluster.version}, etcd ${cluster.etcd_version}`],
   ];
   return html`<${Facts} facts=${facts} />`;

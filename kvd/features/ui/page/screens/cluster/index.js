@@ -1,6 +1,6 @@
 // The Cluster screen: the health summary, state histories, charts and members.
 
-import { clusterSource } from "../../data/member.js";
+import { clusterSource, presentSource } from "../../data/member.js";
 import { useLastData, useQuery } from "../../data/query.js";
 import { format } from "../../lib/format.js";
 import { navigate } from "../../lib/paths.js";
@@ -45,16 +45,25 @@ const Overview = ({ cluster, endsNow, range }) => html`
   <${Members} members=${cluster.members} leader=${cluster.leader} />
   <${ChartTable} series=${cluster.series} />`;
 
+/** Charts of a long range are reloaded rarely, so all else comes from newer data. */
+function withPresent(data, present) {
+  if (!data || !present || present.cluster.now < data.cluster.now) return data;
+  const { from, to, series, events, state_histories: histories } = data.cluster;
+  const past = { from, to, series, events, state_histories: histories };
+  return { ...data, cluster: { ...present.cluster, ...past } };
+}
+
 function Cluster({ route }) {
   const range = useMemo(() => parseRange(route.params), [route]);
   const lengthMs = RANGES.find(({ name }) => name === range.last)?.ms;
   const query = useQuery(clusterSource({ ...range, lengthMs }));
-  const data = useLastData(query, "cluster");
+  const present = useQuery(presentSource);
+  const data = withPresent(useLastData(query, "cluster"), present.data);
   useShortcuts(RANGE_SHORTCUTS);
   return html`
     <main class="screen" id="cluster" aria-label="Cluster">
       <div class="now scroll">
-        <${Failure} feeds=${[query]} />
+        <${Failure} feeds=${[query, present]} />
         ${!data && !query.error && html`<${Waiting} />`}
         ${data && html`<${Overview} ...${data} range=${range} />`}
       </div>

@@ -1,12 +1,13 @@
 // The time range of the charts. Times are milliseconds since the epoch.
 
-import { format, memberTime } from "../../lib/format.js";
+import { clamp, format, memberTime } from "../../lib/format.js";
 import { link } from "../../lib/paths.js";
 
 /** One minute in milliseconds. */
 export const MINUTE = 60_000;
 const HOUR = 60 * MINUTE;
 const RANGE_MS_MIN = 10_000;
+const RANGE_MS_MAX = 365 * 24 * HOUR;
 const TICKS_MAX = 8;
 const TICK_MINUTES = [1 / 6, 0.5, 1, 2, 5, 10, 15, 30, 60];
 const TICK_HOURS = [2, 3, 4, 6, 12, 24, 48];
@@ -37,8 +38,9 @@ export function parseRange({ last, from = "", to = "" }) {
   const now = memberTime();
   const start = readTime(from, now);
   if (start) {
-    const end = readTime(to, now) ?? now;
-    return { from: start, to: Math.max(start + RANGE_MS_MIN, end) };
+    const earliest = clamp(start, now - RANGE_MS_MAX, now - RANGE_MS_MIN);
+    const end = readTime(to, now) || now;
+    return { from: earliest, to: clamp(end, earliest + RANGE_MS_MIN, now) };
   }
   return { last: RANGES.some(({ name }) => name === last) ? last : DEFAULT_RANGE };
 }
@@ -64,7 +66,7 @@ export const timeScale = (from, to) => ({
 /** Return `{time, label}` for a few times that are round in the browser's time zone. */
 export function axisTicks({ from, to }) {
   const step =
-    TICK_STEPS.find((ms) => (to - from) / ms <= TICKS_MAX) ?? TICK_STEPS.at(-1);
+    TICK_STEPS.find((ms) => (to - from) / ms <= TICKS_MAX) ?? (to - from) / TICKS_MAX;
   const zoneOffset = new Date(from).getTimezoneOffset() * MINUTE;
   const first = Math.ceil((from - zoneOffset) / step) * step + zoneOffset;
   const ticks = [];

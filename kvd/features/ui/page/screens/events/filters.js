@@ -16,11 +16,11 @@ const KINDS = {
 /**
  * Parse a route such as "#/events?root=v3&below=a/&kinds=set,created&at=47997".
  *
- * No `kinds` means all, and `at` is an index to show. Without a `root`, `below` is in
- * v2.
+ * No `kinds` means all. `at` is an index to show, and `key` one of its changes. Without
+ * a `root`, `below` is in v2, where it ends in a whole name unless it is `partial`.
  */
 export function readFilter(route) {
-  const { below, kinds = "", at } = route.params;
+  const { below, kinds = "", at, key, partial } = route.params;
   const impliedRoot = below === undefined ? route.root : "v2";
   const root = Object.hasOwn(KINDS, route.params.root)
     ? route.params.root
@@ -30,16 +30,27 @@ export function readFilter(route) {
     below: below ?? topOf(root),
     kinds: kinds.split(",").filter((kind) => KINDS[root].includes(kind)),
     at: Number(at) || null,
+    key,
+    isPartial: Boolean(partial),
   };
 }
 
 /** Return the shortest link that `readFilter` parses into this filter. */
-export const filterLink = ({ root, below = topOf(root), kinds = [], at }) =>
+export const filterLink = ({
+  root,
+  below = topOf(root),
+  kinds = [],
+  at,
+  key,
+  isPartial,
+}) =>
   link.events({
     root: root === "v2" && below !== "/" ? null : root,
     below: below === topOf(root) ? null : below,
     kinds: kinds.join(),
+    partial: root === "v2" && isPartial,
     at,
+    key: at && key,
   });
 
 const applyFilter = (filter) =>
@@ -49,7 +60,10 @@ function PathFilter({ filter }) {
   const [text, setText] = useState(filter.below);
   useLayoutEffect(() => setText(filter.below), [filter.below]);
   const below = filter.root === "v2" && !text.startsWith("/") ? `/${text}` : text;
-  const typingTimer = useTimer(() => applyFilter({ ...filter, below }), TYPING_MS);
+  const typingTimer = useTimer(
+    () => applyFilter({ ...filter, below, isPartial: true }),
+    TYPING_MS,
+  );
   const onInput = (event) => {
     setText(event.target.value);
     typingTimer.restart();
@@ -59,6 +73,7 @@ function PathFilter({ filter }) {
       <${Icon} name="sieve" />
       <input
         value=${text}
+        placeholder="Key or prefix"
         aria-label="Key or prefix"
         autocomplete="off"
         spellcheck=${false}

@@ -4,7 +4,7 @@ import { useReportedStatus } from "../../data/query.js";
 import { storeIndex } from "../../data/session.js";
 import { REPLAYED, useWatch } from "../../data/watch.js";
 import { format, memberTime } from "../../lib/format.js";
-import { navigate } from "../../lib/paths.js";
+import { navigate, updateLink } from "../../lib/paths.js";
 import {
   html,
   useLayoutEffect,
@@ -17,13 +17,13 @@ import { Button, Icon } from "../../widgets/controls.js";
 import { useShortcuts } from "../../widgets/keyboard.js";
 import { Failure, ReadablePaths, WatchNotice } from "../../widgets/status.js";
 import { EventFilters, filterLink, readFilter } from "./filters.js";
-import { ChangeList, scrollToRow } from "./list.js";
+import { ChangeList, scrollByRows, scrollToRow } from "./list.js";
 import { EventRate, EventsSidebar, RateChart } from "./summary.js";
 
 const ROWS_MAX = 5000;
 const RENDER_MS = 100;
 const POINTER_REST_MS = 1500;
-const LINK_CONTEXT = 20; // The indexes that are shown on each side of a linked one.
+const LINK_CONTEXT = 20; // The indexes that are shown before a linked one.
 const EARLIER_FACTOR = 5;
 
 /** The changes that pass a filter, and notes on gaps between them. */
@@ -31,8 +31,8 @@ class EventLog {
   /** The `rows`, newest first, and their `total`, which includes dropped ones. */
   snapshot = { rows: [], total: 0 };
   rate = new EventRate();
-  /** Whether all changes around a linked one have arrived. */
-  isFinished = false;
+  /** When the log stopped, because more rows would push out the linked one. */
+  finishedAt = null;
   #unpublished = [];
   #filter;
   #openedIndex;
@@ -46,8 +46,14 @@ class EventLog {
     const { kinds, at } = this.#filter;
     const isNew = change.index > this.#openedIndex;
     if (isNew) this.rate.countEvent();
-    if (at && change.index > at + LINK_CONTEXT) {
-      this.isFinished = true;
+    const count = this.snapshot.total + this.#unpublished.length;
+    if (this.finishedAt) return;
+    if (at && change.index > at && count >= ROWS_MAX - 1) {
+      this.finishedAt = Date.now();
+      this.#unpublished.push({
+        index: change.index,
+        note: "Resume to see later changes",
+      });
     } else if (!kinds.length || kinds.includes(change.kind)) {
       this.#unpublished.push({ ...change, time: isNew ? memberTime() : null });
     }
@@ -75,19 +81,20 @@ class EventLog {
 
 /** Fill an EventLog from a watch that starts `replayed` indexes ago: `{log, watch}`. */
 function useEventLog(filter, replayed) {
-  const { root, below, at } = filter;
+  const { root, below, at, isPartial } = filter;
   const log = useMemo(
     () => new EventLog(filter, storeIndex(root)),
     [filterLink(filter), replayed],
   );
   const [, rerender] = useState();
   const renderTimer = useTimer(() => rerender(log.publish()), RENDER_MS);
-  const target = !log.isFinished && {
+  const target = !log.finishedAt && {
     root,
     path: below,
     recursive: true,
+    isPartial,
     withPrevious: true,
-    after: at ? at - LINK_CONTEXT : storeIndex(root) - replayed,
+    after: Math.min((at ?? Infinity) - LINK_CONTEXT, storeIndex(root) - replayed),
     onChanges(changes) {
       for (const change of changes) log.addChange(change);
       renderTimer.start();
@@ -98,7 +105,9 @@ function useEventLog(filter, replayed) {
     },
   };
   const watch = useWatch(target, log);
-  useReportedStatus(!log.isFinished && watch);
+  useReportedStatus(
+    log.finishedAt ? { state: "paused", currentAt: log.finishedAt } : watch,
+  );
   return { log, watch };
 }
 
@@ -120,6 +129,23 @@ function usePointerActivity() {
   return [isMoving, onPointerMove];
 }
 
+/** Expand the row that the URL links to, and keep it in place as newer ones arrive. */
+function useLinkedRow({ log, filter: { at, key }, rows, scrollerRef }, setExpanded) {
+  const position = rows.findIndex(
+    ({ index, path, note }) => index === at && !note && path === (key ?? path),
+  );
+  const previous = useRef(position);
+  useLayoutEffect(() => {
+    setExpanded(rows[position] ?? null);
+    if (position >= 0) scrollToRow(scrollerRef.current, position);
+    previous.current = position;
+  }, [log, position >= 0]);
+  useLayoutEffect(() => {
+    scrollByRows(scrollerRef.current, position - previous.current);
+    previous.current = position;
+  }, [position]);
+}
+
 /**
  * Hold the rows still while the user reads them. `list` has the props of ChangeList.
  */
@@ -135,17 +161,13 @@ function usePausableList(log, filter) {
     (isPaused || isPointerMoving) && !filter.at,
   );
 
-  const linked = rows.find(({ index, note }) => index === filter.at && !note);
-  useLayoutEffect(() => {
-    setExpanded(linked ?? null);
-    if (linked) scrollToRow(scrollerRef.current, rows.indexOf(linked));
-  }, [log, Boolean(linked)]);
+  useLinkedRow({ log, filter, rows, scrollerRef }, setExpanded);
 
   const onToggle = (row) => {
     const next = row === expanded ? null : row;
     setExpanded(next);
     // The URL links to this event, without a navigation that would restart the watch.
-    history.replaceState(null, "", filterLink({ ...filter, at: next?.index }));
+    updateLink(filterLink({ ...filter, at: next?.index, key: next?.path }));
   };
   const pause = () => setPausedByUser(true);
   const resume = () => {
@@ -184,7 +206,7 @@ function WatchStatus({ root, log, watch }) {
       </div>`;
   }
   if (watch.error) return html`<${Failure} feeds=${[watch]} />`;
-  if (watch.state !== "live" && !log.isFinished) {
+  if (watch.state !== "live" && !log.finishedAt) {
     return html`<${WatchNotice} watch=${watch} />`;
   }
   if (log.snapshot.total) return null;

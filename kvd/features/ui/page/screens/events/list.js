@@ -3,9 +3,11 @@
 import { isOmitted } from "../../lib/bytes.js";
 import { capitalize, clamp, format } from "../../lib/format.js";
 import { diffValues } from "../../lib/lines.js";
+import { nameText } from "../../lib/names.js";
 import { INDEX_TERMS, link } from "../../lib/paths.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../../lib/preact.js";
 import { keyHandler, useShortcuts } from "../../widgets/keyboard.js";
+import { Name } from "../../widgets/name.js";
 import { Diff } from "../../widgets/value.js";
 import { rowPadding, useVirtualList } from "../../widgets/virtual-list.js";
 
@@ -21,6 +23,11 @@ const COMMON_PREFIX_KEPT = 8;
 /** Scroll the list so that the row at a position is near its top. */
 export function scrollToRow(scroller, position) {
   scroller.scrollTop = (position - ROWS_ABOVE_TARGET) * ROW_PX;
+}
+
+/** Scroll the list down by a number of rows. */
+export function scrollByRows(scroller, count) {
+  scroller.scrollTop += count * ROW_PX;
 }
 
 function formatReceived(ms) {
@@ -67,7 +74,9 @@ function renderCells(row) {
     <//>
     <${Cell} class="dim">${format.number(index)}<//>
     <${Cell} class="act">${action}<//>
-    <${Cell} class=${isRemoval && "end"} title=${path}>${path}<//>
+    <${Cell} class=${isRemoval && "end"} title=${nameText(path)}>
+      <${Name} text=${path} />
+    <//>
     <${Cell}>${renderSummary(row)}<//>
     <${Cell} class="dim num">${format.duration(ttl)}<//>`;
 }
@@ -114,9 +123,14 @@ function Details({ row, slots, onResize }) {
     observer.observe(content);
     return () => observer.disconnect();
   }, []);
+  const index = format.number(row.index);
+  const ttl = row.ttl ? `, TTL ${format.duration(row.ttl)}` : "";
   return html`
     <div role="row" style=${{ height: `${slots * ROW_PX}px` }}>
       <div class="more" role="gridcell" ref=${contentRef}>
+        <p class="dim narrow">
+          <${Name} text=${row.path} />, ${INDEX_TERMS[row.root]} ${index}${ttl}
+        </p>
         <${FullChange} ...${row} />
         <p class="on"><a href=${link.keys(row.root, row.path)}>Go to this key</a></p>
       </div>

@@ -1,10 +1,13 @@
 // Summaries of the events: their rate, and the busiest directories.
 
+import { stores } from "../../data/keys.js";
 import { storeIndex } from "../../data/session.js";
 import { format, memberTime } from "../../lib/format.js";
 import { parentOf } from "../../lib/paths.js";
 import { html, useNow } from "../../lib/preact.js";
-import { Command, shellQuote } from "../../widgets/controls.js";
+import { Command, isQuotable, kvctl, shellQuote } from "../../widgets/controls.js";
+import { Name } from "../../widgets/name.js";
+import { Sidebar } from "../../widgets/sidebar.js";
 import { filterLink } from "./filters.js";
 
 const BARS = 150;
@@ -96,7 +99,9 @@ function BusiestDirectories({ root, rows }) {
   if (!busiest.length) return null;
   const renderDirectory = ({ path, count }) => html`
     <li key=${path}>
-      <a class="mono" href=${filterLink({ root, below: path })}>${path}</a>
+      <a class="mono" href=${filterLink({ root, below: path })}>
+        <${Name} text=${path} />
+      </a>
       <span>${format.number(count)}</span>
       <i style=${{ "--part": format.percent(count / busiest[0].count) }} />
     </li>`;
@@ -107,10 +112,11 @@ function BusiestDirectories({ root, rows }) {
     </section>`;
 }
 
-function watchCommand({ root, below }, index) {
-  const path = shellQuote(below);
-  if (root === "v3") return `kvctl watch --prefix --rev ${index + 1} ${path}`;
-  return `kvctl --api 2 watch --recursive --forever --after-index ${index} ${path}`;
+function watchCommand({ root, below, isPartial }, index) {
+  const watch = `${kvctl(root)} watch`;
+  if (root === "v3") return `${watch} --prefix --rev ${index + 1} ${shellQuote(below)}`;
+  const path = shellQuote(stores.v2.watchedPath({ path: below, isPartial }));
+  return `${watch} --recursive --forever --after-index ${index} ${path}`;
 }
 
 /**
@@ -118,12 +124,14 @@ function watchCommand({ root, below }, index) {
  */
 export function EventsSidebar({ filter, rows }) {
   const index = rows[0]?.index ?? storeIndex(filter.root);
+  const command = html`
+    <section>
+      <h2>Watch from the command line</h2>
+      <${Command} text=${watchCommand(filter, index)} />
+    </section>`;
   return html`
-    <aside class="aside scroll" aria-label="More about events">
+    <${Sidebar} label="More about events">
       <${BusiestDirectories} root=${filter.root} rows=${rows} />
-      <section>
-        <h2>Watch from the command line</h2>
-        <${Command} text=${watchCommand(filter, index)} />
-      </section>
-    </aside>`;
+      ${isQuotable(filter.below) && command}
+    <//>`;
 }

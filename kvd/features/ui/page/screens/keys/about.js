@@ -5,22 +5,41 @@ import { hasLostQuorum, session } from "../../data/session.js";
 import { capitalize, format } from "../../lib/format.js";
 import { CLIENT_URL, encodePath, INDEX_TERMS, withSlash } from "../../lib/paths.js";
 import { html } from "../../lib/preact.js";
-import { Button, Command, quoteWord, shellQuote } from "../../widgets/controls.js";
+import {
+  Button,
+  Command,
+  isQuotable,
+  kvctl,
+  quoteWord,
+  shellQuote,
+} from "../../widgets/controls.js";
+import { Name } from "../../widgets/name.js";
+import { Sidebar } from "../../widgets/sidebar.js";
 import { Ttl } from "../../widgets/status.js";
 import { Facts } from "../../widgets/table.js";
 import { describeContents } from "./entries.js";
 
-function EntryFacts({ entry }) {
-  const { root, kind, lease, countdown } = entry;
-  const ttl =
-    lease || countdown
-      ? html`<${Ttl} lease=${lease} countdown=${countdown} />`
-      : kind === "key" && "none";
+/** When an Entry expires, given the result of `useExpiringEntry`. */
+export function Expiry({ entry, expiring }) {
+  if (expiring === undefined) return "Has no TTL of its own.";
+  if (!expiring) return entry.kind === "key" && "Does not expire.";
+  const { path, lease, countdown } = expiring;
+  const own = lease ? "its lease" : "its TTL";
+  const cause = expiring === entry ? own : html`<${Name} text=${path} />`;
+  const left = html`<${Ttl} lease=${lease} countdown=${countdown} />`;
+  return html`Expires with ${cause} in ${left} unless renewed.`;
+}
+
+function EntryFacts({ entry, expiring }) {
+  const { root, kind, lease } = entry;
+  const ttl = expiring
+    ? html`<${Ttl} lease=${lease} countdown=${expiring.countdown} />`
+    : expiring === null && kind === "key" && "none";
   const facts = [
     [`Modified ${INDEX_TERMS[root]}`, format.number(entry.modified)],
     [`Created ${INDEX_TERMS[root]}`, format.number(entry.created)],
     ["Version", format.number(entry.version)],
-    ["TTL", ttl],
+    [expiring && expiring !== entry ? "Inherited TTL" : "TTL", ttl],
     ["Lease", lease && html`<span class="mono">${leaseId(lease)}</span>`],
     ["Contents", describeContents(entry)],
     ["Size", format.bytes(entry.size)],
@@ -47,51 +66,38 @@ function Consistency({ entry, member, onQuorumRead }) {
     <p class="tools"><${Button} onClick=${onQuorumRead}>Read with quorum<//></p>`;
 }
 
-function readCommands({ root, path, kind }) {
-  const isKey = kind === "key";
-  if (root === "v3") {
-    return [`kvctl get ${isKey ? "" : "--prefix --keys-only "}${shellQuote(path)}`];
-  }
-  const url = `${CLIENT_URL}v2/keys${encodePath(path)}`;
-  return [
-    `kvctl --api 2 ${isKey ? "get" : "ls"} ${shellQuote(path)}`,
-    `curl ${shellQuote(url)}`,
-  ];
-}
-
-// A shell would cut an argument at its first NUL, so that it names other keys.
-const hasCommands = ({ path }) => !path.includes("\0");
-
-/** The command that exports an Entry, if that is a directory. */
-export function ExportCommand({ entry }) {
-  const { root, path, kind } = entry;
-  if (kind !== "directory" || !hasCommands(entry)) return null;
-  const command = `kvctl ${root === "v2" ? "--api 2 " : ""}export keys.jsonl`;
+function commandsFor({ root, path, kind }) {
+  const name = shellQuote(path);
+  const curl = `curl ${quoteWord(`${CLIENT_URL}v2/keys${encodePath(path)}`)}`;
+  const others = root === "v2" ? [curl] : [];
+  if (kind === "key") return [`${kvctl(root)} get ${name}`, ...others];
+  const list = root === "v2" ? "ls" : "get --prefix --keys-only";
   // The v2 permission "/a/*" covers "/a/", but not "/a".
-  const text = path ? `${command} --prefix ${quoteWord(withSlash(path))}` : command;
-  return html`<${Command} text=${text} />`;
+  const prefix = path && ` --prefix ${quoteWord(withSlash(path))}`;
+  const hidden = root === "v2" && !session.me.is_root ? " --no-hidden" : "";
+  const exportAll = `${kvctl(root)} export keys.jsonl${hidden}${prefix}`;
+  return [`${kvctl(root)} ${list} ${name}`, ...others, exportAll];
 }
 
 const Commands = ({ entry }) => html`
   <section>
     <h2>Command line</h2>
-    ${readCommands(entry).map((text) => html`<${Command} text=${text} />`)}
-    <${ExportCommand} entry=${entry} />
+    ${commandsFor(entry).map((text) => html`<${Command} text=${text} />`)}
   </section>`;
 
 /** The sidebar for an Entry that was read from `member`. It is empty without one. */
-export function About({ entry, member, onQuorumRead }) {
+export function About({ entry, expiring, member, onQuorumRead }) {
   if (!entry || entry.kind === "missing") return html`<aside class="aside" />`;
   return html`
-    <aside class="aside scroll">
+    <${Sidebar} label="Details and commands">
       <section>
         <h2>${capitalize(entry.kind)} details</h2>
-        <${EntryFacts} entry=${entry} />
+        <${EntryFacts} entry=${entry} expiring=${expiring} />
       </section>
       <section>
         <h2>Read consistency</h2>
         <${Consistency} entry=${entry} member=${member} onQuorumRead=${onQuorumRead} />
       </section>
-      ${hasCommands(entry) && html`<${Commands} entry=${entry} />`}
-    </aside>`;
+      ${isQuotable(entry.path) && html`<${Commands} entry=${entry} />`}
+    <//>`;
 }

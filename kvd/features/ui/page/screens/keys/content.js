@@ -8,13 +8,21 @@ import { diffValues, isJson } from "../../lib/lines.js";
 import { nameOf } from "../../lib/paths.js";
 import { html, useMemo, useRef, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
+import { Name } from "../../widgets/name.js";
 import { WatchNotice } from "../../widgets/status.js";
 import { Diff, describeValue, HexDump, Value, VIEWS } from "../../widgets/value.js";
 
 const PREVIEW_BYTES = 4096;
 const PREVIEW_VIEWS = ["Text", "Hex"];
 const CHANGE_LINES = 12;
+const COMPARED_BYTES_MAX = 256_000;
 const DOWNLOAD_MS = 10_000;
+const DIRECTORY_EFFECTS = {
+  created: "was created",
+  set: "was updated",
+  deleted: "was deleted, with all of its keys",
+  expired: "expired, with all of its keys",
+};
 const HISTORY_SCOPES = {
   v2: `among the store's last ${REPLAYED} writes and later ones`,
   v3: "since the last compaction",
@@ -106,10 +114,20 @@ export function KeyValue({ entry }) {
   return html`<${TextValue} text=${entry.text} size=${entry.size} />`;
 }
 
-function ValueChange({ before, after }) {
-  if (isOmitted(before) || isOmitted(after)) {
-    const sizes = [before, after].filter(Boolean).map(({ size }) => format.bytes(size));
-    return html`<p>${sizes.join(" → ")}</p>`;
+function ValueChange({ dir, path, kind, before, after }) {
+  const [isRequested, setRequested] = useState(false);
+  if (dir) {
+    const name = html`<${Name} text=${path} />`;
+    return html`<p>The directory ${name} ${DIRECTORY_EFFECTS[kind]}.</p>`;
+  }
+  const sizes = [before, after].filter(Boolean).map(({ size }) => format.bytes(size));
+  if (isOmitted(before) || isOmitted(after)) return html`<p>${sizes.join(" → ")}</p>`;
+  if (!isRequested && (before?.size ?? 0) + (after?.size ?? 0) > COMPARED_BYTES_MAX) {
+    return html`
+      <p>${sizes.join(" → ")}</p>
+      <${Button} class="button plain" onClick=${() => setRequested(true)}>
+        Show diff
+      <//>`;
   }
   return html`
     <${Diff} before=${before?.text} after=${after?.text} linesMax=${CHANGE_LINES} />`;
@@ -128,7 +146,7 @@ function HistoryItem({ change, onRestore }) {
       </span>
       <div>
         ${!(before && after) && html`<span class="dim">${action}</span>`}
-        <${ValueChange} before=${before} after=${after} />
+        <${ValueChange} ...${change} />
         ${onRestore && isCopyable(after) && restoreButton}
       </div>
     </li>`;

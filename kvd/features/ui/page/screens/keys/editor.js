@@ -7,9 +7,10 @@ import { isResultOf, saveKey, useWrite } from "../../data/writes.js";
 import { binaryOf, decodeValue, readBinaryFile } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
 import { formatJson, isJson, parsesAsJson } from "../../lib/lines.js";
-import { INDEX_TERMS, link, navigate, withSlash } from "../../lib/paths.js";
+import { cleanPath, INDEX_TERMS, link, navigate, withSlash } from "../../lib/paths.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
+import { Name } from "../../widgets/name.js";
 import { ExactDiff } from "../../widgets/value.js";
 import { placeId } from "./tree-model.js";
 
@@ -23,6 +24,7 @@ import { placeId } from "./tree-model.js";
  * @property {string} [original] The text that the editor was opened with.
  * @property {{name: string, binary: string}} [file] The value instead of `text`.
  * @property {string} ttl Seconds as typed. Empty keeps the TTL.
+ * @property {boolean} [isDirectory] Whether it creates a v2 directory.
  * @property {boolean} [isDuplicate] Whether it may only create a key, never replace it.
  * @property {boolean} [isUnconfirmed] Whether an attempt to save it may have succeeded.
  * @property {number} [sentAfter] The store's index before that attempt.
@@ -40,6 +42,9 @@ export const EDITING_ENDED =
 export const OUTCOME_UNKNOWN = "The change may or may not have been applied.";
 
 const BREAKS_JSON = "The current value is valid JSON, but the new one is not.";
+
+// About 95 years. The v2 API overflows at much more, and then saves no TTL.
+const TTL_SECONDS_MAX = 3_000_000_000;
 
 const asBase = (entry) => (entry.kind === "key" ? entry : null);
 
@@ -71,6 +76,11 @@ export function startDuplicate(entry) {
     ttl: "",
     isDuplicate: true,
   });
+}
+
+/** Make the editor of a v2 Entry open with a new directory. */
+export function startDirectory(entry) {
+  drafts().set(placeId(entry), { ...createDraft(entry), isDirectory: true });
 }
 
 /**
@@ -111,14 +121,29 @@ const toWrite = (root, draft) => ({
   root,
   path: draft.path,
   base: draft.base,
+  isDirectory: Boolean(draft.isDirectory),
   binary: storedBinary(draft),
   ttl: draft.ttl === "" ? null : Number(draft.ttl),
   sentAfter: draft.isUnconfirmed ? draft.sentAfter : storeIndex(root),
 });
 
-function isKeyPath(root, path) {
-  if (path === "" || path.endsWith("/")) return false;
-  return root === "v3" || (path.startsWith("/") && !/\/\.\.?(\/|$)/.test(path));
+/** Return the fields that make a draft say what the member will do with it. */
+function normalize(root, draft) {
+  if (root === "v3" || draft.base) return {};
+  const namesDirectory = draft.path.endsWith("/") && storedBinary(draft) === "";
+  const isDirectory = draft.isDirectory || namesDirectory;
+  const slash = !isDirectory && draft.path.endsWith("/");
+  return slash ? {} : { path: cleanPath(draft.path), isDirectory };
+}
+
+/** Return why a draft cannot be saved, if there is a reason. */
+function findProblem({ path, ttl }, entry) {
+  const isOpenDirectory = entry.kind === "directory" && path === entry.path;
+  if (path === "" || path.endsWith("/") || isOpenDirectory) {
+    return "Add a name to the end of the path.";
+  }
+  if (Number(ttl) <= TTL_SECONDS_MAX) return undefined;
+  return `The TTL can be at most ${format.number(TTL_SECONDS_MAX)} seconds.`;
 }
 
 const needsFile = ({ text }) => text === undefined;
@@ -156,7 +181,7 @@ function FormatButton({ draft: { text }, update }) {
 }
 
 const FileSummary = ({ name, binary }) => html`
-  <p>New value: ${format.bytes(binary.length)} from ${name}.</p>`;
+  <p>New value: ${format.bytes(binary.length)} from <${Name} text=${name} />.</p>`;
 
 function FileField({ draft, update }) {
   const onChange = async (event) => {
@@ -203,17 +228,20 @@ function DraftForm({ draft, update, problem, notice, onReview, onCancel }) {
     event.preventDefault();
     if (!notice) onReview();
   };
+  const hasText = !draft.isDirectory && !needsFile(draft);
+  const valueField = html`
+    <${hasText ? TextField : FileField} draft=${draft} update=${update} />`;
   const actions = html`
     <p class="problem" role="alert">${problem}</p>
     <p class="tools">
       <button class="button" disabled=${needsFile(draft) && !draft.file}>Review</button>
-      ${!needsFile(draft) && html`<${FormatButton} draft=${draft} update=${update} />`}
+      ${hasText && html`<${FormatButton} draft=${draft} update=${update} />`}
       <${Button} onClick=${onCancel}>Cancel<//>
     </p>`;
   return html`
     <form class="edit" ref=${form} onSubmit=${submit}>
       ${!draft.base && html`<${PathField} draft=${draft} update=${update} />`}
-      <${needsFile(draft) ? FileField : TextField} draft=${draft} update=${update} />
+      ${!draft.isDirectory && valueField}
       <${TtlField} draft=${draft} update=${update} />
       ${notice ?? actions}
     </form>`;
@@ -241,10 +269,15 @@ function Review({ draft, canEdit, isSaving, onSave, onBack }) {
     <${Button} disabled=${isSaving} onClick=${onSave}>
       ${isSaving ? "Saving…" : "Save"}
     <//>`;
+  const creation = html`
+    <p>
+      Creates ${draft.isDirectory && "the directory "}
+      <b class="mono"><${Name} text=${draft.path} /></b>.
+    </p>`;
   return html`
     <div class="edit">
-      ${!draft.base && html`<p>Creates <b class="mono">${draft.path}</b>.</p>`}
-      <${DraftChange} draft=${draft} />
+      ${!draft.base && creation}
+      ${!draft.isDirectory && html`<${DraftChange} draft=${draft} />`}
       ${(draft.ttl !== "" || !draft.base) && html`<p>TTL: ${ttl}.</p>`}
       ${!canEdit && html`<p class="problem">${EDITING_ENDED}</p>`}
       <p class="tools" aria-live="polite">
@@ -301,6 +334,7 @@ const ValueArrived = ({ onDone }) => html`
 function describeFailure({ state, message }, draft) {
   if (state === "unknown") return `${OUTCOME_UNKNOWN} ${message}`;
   if (state === "rejected") return message;
+  if (draft.isDirectory) return "This path already exists.";
   return draft.base
     ? "This key has changed in the meantime."
     : "This key already exists.";
@@ -344,7 +378,7 @@ function renderNotice(draft, changed, { resolve, showKey, close }) {
   if (draft.isUnconfirmed && isResultOf(changed, toWrite(changed.root, draft))) {
     return html`<${ValueArrived} onDone=${showKey} />`;
   }
-  if (draft.isDuplicate) return null;
+  if (draft.isDuplicate || draft.isDirectory) return null;
   return html`
     <${Conflict}
       draft=${draft}
@@ -391,8 +425,10 @@ export function Editor({ entry, canEdit, onClose }) {
       />`;
   }
   const review = () => {
-    if (isKeyPath(entry.root, draft.path)) setStep({ name: "review" });
-    else showForm("This is not a valid key path.");
+    const fields = normalize(entry.root, draft);
+    const problem = findProblem({ ...draft, ...fields }, entry);
+    if (!problem) update(fields);
+    setStep({ name: problem ? "form" : "review", problem });
   };
   return html`
     <${DraftForm}

@@ -8,9 +8,11 @@ import {
 } from "../../data/keys.js";
 import { useQueries, useQuery } from "../../data/query.js";
 import { format } from "../../lib/format.js";
-import { CLIENT_URL, link, topOf, withSlash } from "../../lib/paths.js";
+import { nameText } from "../../lib/names.js";
+import { CLIENT_URL, link, otherRoot, topOf, withSlash } from "../../lib/paths.js";
 import { html } from "../../lib/preact.js";
-import { Command } from "../../widgets/controls.js";
+import { Command, kvctl, quoteWord } from "../../widgets/controls.js";
+import { Name } from "../../widgets/name.js";
 import {
   Failure,
   ManualRefresh,
@@ -25,6 +27,10 @@ const ROW_PX = 29;
 const HIDDEN_KEYS_HINT =
   "Hidden keys (names that start with _) are not listed. " +
   "Enter the full path to open one.";
+const EDITING_HINTS = {
+  edit: "Or enable editing in the top bar, and click New key.",
+  view: "To create and edit keys here, start the member with --ui edit.",
+};
 
 /** Describe a directory's `count`, which in v3 includes all nested keys. */
 export const describeContents = ({ root, count }) =>
@@ -43,7 +49,7 @@ function EntryRow({ child, prefix, position }) {
     <div role="row" aria-rowindex=${position + 2}>
       <span role="cell">
         <a href=${link.keys(child.root, child.path)} class=${child.dir ? "dir" : ""}>
-          ${prefix + child.name || "/"}
+          <${Name} text=${prefix + child.name || "/"} />
         </a>
       </span>
       <span role="cell" class="peek">
@@ -89,7 +95,9 @@ function EntryTable({ items, isComplete, prefix }) {
 }
 
 function NoEntries({ root, match }) {
-  const text = match ? `No names contain “${match}”.` : "This directory is empty.";
+  const text = match
+    ? `No names contain “${nameText(match)}”.`
+    : "This directory is empty.";
   return html`<p class="dim empty">${text} ${root === "v2" && HIDDEN_KEYS_HINT}</p>`;
 }
 
@@ -124,13 +132,14 @@ function OtherStoreHint({ root, me }) {
 export function EmptyStore({ root, me }) {
   const command =
     root === "v3"
-      ? `kvctl --endpoints ${CLIENT_URL} put /hello world`
-      : `curl -X PUT ${CLIENT_URL}v2/keys/hello -d value=world`;
+      ? `${kvctl(root)} put /hello world`
+      : `curl -X PUT ${quoteWord(`${CLIENT_URL}v2/keys/hello`)} -d value=world`;
   return html`
     <div class="empty">
-      <${OtherStoreHint} root=${root === "v3" ? "v2" : "v3"} me=${me} />
+      <${OtherStoreHint} root=${otherRoot(root)} me=${me} />
       <h2>No keys yet</h2>
       <p>Create one with this command:</p>
       <${Command} text=${command} />
+      ${me.may_write && html`<p class="on">${EDITING_HINTS[me.ui]}</p>`}
     </div>`;
 }

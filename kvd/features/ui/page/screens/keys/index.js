@@ -1,9 +1,12 @@
 // The Keys screen: the tree, and the details of the open key or directory.
 
 import { useEntry } from "../../data/entry.js";
+import { useExpiringEntry } from "../../data/keys.js";
+import { nameText } from "../../lib/names.js";
 import { topOf } from "../../lib/paths.js";
 import { html, useState, useTimer } from "../../lib/preact.js";
 import { Icon } from "../../widgets/controls.js";
+import { Name } from "../../widgets/name.js";
 import { ManualRefresh } from "../../widgets/status.js";
 import { About } from "./about.js";
 import { Panel } from "./panel.js";
@@ -12,14 +15,15 @@ import { isSamePlace, placeId, useKeyTree } from "./tree-model.js";
 
 const TYPING_MS = 250;
 
-function NameFilter({ directory: { root, path }, onChange }) {
-  const [text, setText] = useState("");
+function NameFilter({ directory: { root, path, match = "" }, onChange }) {
+  const [text, setText] = useState(match);
   const typingTimer = useTimer(() => onChange(text), TYPING_MS);
   const onInput = (event) => {
     setText(event.target.value);
     typingTimer.restart();
   };
-  const label = path === topOf(root) ? "Filter by name" : `Filter ${path} by name`;
+  const label =
+    path === topOf(root) ? "Filter by name" : `Filter ${nameText(path)} by name`;
   return html`
     <label class="field">
       <${Icon} name="sieve" />
@@ -39,14 +43,16 @@ function LargeDirectories({ rows, listed }) {
   const pages = new Set(rows.map((row) => row.query));
   return [...pages]
     .filter((query) => query?.isManual && !isSamePlace(query.data, listed))
-    .map(
-      (query) => html`<${ManualRefresh} query=${query} subject=${query.data.path} />`,
-    );
+    .map((query) => {
+      const subject = html`<${Name} text=${query.data.path} />`;
+      return html`<${ManualRefresh} query=${query} subject=${subject} />`;
+    });
 }
 
 function Keys({ route, me, canEdit }) {
   const { entry, query, history, readWithQuorum } = useEntry(route.root, route.path);
   const { rows, directory, setOpen, setMatch } = useKeyTree(me.roots, route, entry);
+  const expiring = useExpiringEntry(entry);
   const listed = entry?.kind === "directory" ? directory : null;
   return html`
     <main class="screen" id="keys" aria-label="Keys">
@@ -66,13 +72,19 @@ function Keys({ route, me, canEdit }) {
         root=${route.root}
         path=${route.path}
         entry=${entry}
+        expiring=${expiring}
         query=${query}
         history=${history}
         directory=${directory}
         me=${me}
         canEdit=${canEdit}
       />
-      <${About} entry=${entry} member=${me.member} onQuorumRead=${readWithQuorum} />
+      <${About}
+        entry=${entry}
+        expiring=${expiring}
+        member=${me.member}
+        onQuorumRead=${readWithQuorum}
+      />
     </main>`;
 }
 

@@ -1,5 +1,7 @@
 // The middle of the Keys screen: the open key or directory, or a form that changes it.
 
+import { existenceSource } from "../../data/keys.js";
+import { useQuery } from "../../data/query.js";
 import { isCopyable } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
 import {
@@ -14,42 +16,53 @@ import {
 import { html, useState } from "../../lib/preact.js";
 import { Button, ChoiceLink, CopyButton, copyText } from "../../widgets/controls.js";
 import { useShortcuts } from "../../widgets/keyboard.js";
+import { Name } from "../../widgets/name.js";
 import { Failure, ReadablePaths, Waiting } from "../../widgets/status.js";
-import { ExportCommand } from "./about.js";
+import { Expiry } from "./about.js";
 import { KeyHistory, KeyValue } from "./content.js";
-import { Editor, hasDraft, startDuplicate, startRestore } from "./editor.js";
+import {
+  Editor,
+  hasDraft,
+  startDirectory,
+  startDuplicate,
+  startRestore,
+} from "./editor.js";
 import { describeContents, EmptyStore, Entries } from "./entries.js";
 import { DeleteForm } from "./remove.js";
 
 function Breadcrumbs({ root, path }) {
   const ancestors = ancestorsOf(root, path);
-  if (!ancestors) return html`<h1>${path}</h1>`;
+  if (!ancestors) return html`<h1><${Name} text=${path} /></h1>`;
   // A directory without a name has only its slash to click on.
   const renderAncestor = (ancestor) => html`
-    <a href=${link.keys(root, ancestor)}>${nameOf(ancestor) || "/"}</a>
+    <a href=${link.keys(root, ancestor)}><${Name} text=${nameOf(ancestor) || "/"} /></a>
     ${nameOf(ancestor) && html`<span>/</span>`}`;
   const isV3 = root === "v3";
   return html`
     <h1>
       <a href=${link.keys(root, topOf(root))}>${isV3 ? "v3" : "/"}</a>${isV3 && " "}
       ${ancestors.slice(1).map(renderAncestor)}
-      ${nameOf(path)}
+      <${Name} text=${nameOf(path)} />
       ${isV3 && path.endsWith("/") && html`<span>/</span>`}
     </h1>`;
 }
 
 function EditButtons({ entry, setMode }) {
   const { root, path, kind } = entry;
-  const duplicate = () => {
-    startDuplicate(entry);
-    setMode("edit");
+  const draftButton = (start, label) => {
+    const open = () => {
+      start(entry);
+      setMode("edit");
+    };
+    return html`<${Button} onClick=${open}>${label}<//>`;
   };
   const button = (mode, label) =>
     html`<${Button} onClick=${() => setMode(mode)}>${label}<//>`;
   useShortcuts(kind === "key" ? { e: () => setMode("edit") } : {});
   return html`
     ${kind === "key" ? button("edit", "Edit") : button("edit", "New key")}
-    ${isCopyable(entry) && html`<${Button} onClick=${duplicate}>Duplicate<//>`}
+    ${root === "v2" && kind !== "key" && draftButton(startDirectory, "New directory")}
+    ${isCopyable(entry) && draftButton(startDuplicate, "Duplicate")}
     ${kind !== "missing" && path !== topOf(root) && button("delete", "Delete")}`;
 }
 
@@ -70,19 +83,15 @@ function Tools({ root, path, text, mode, children }) {
     </div>`;
 }
 
-function Summary({ entry }) {
-  const { kind, root, modified, lease, countdown } = entry;
+function Summary({ entry, expiring }) {
+  const { kind, root, modified } = entry;
   if (kind === "missing") return null;
-  if (kind === "directory")
-    return html`<p class="note">${describeContents(entry)}.</p>`;
-  const limit = lease ? "lease" : countdown && "TTL";
-  const expiry = limit
-    ? `Expires with its ${limit} unless renewed.`
-    : "Does not expire.";
+  const facts =
+    kind === "directory"
+      ? describeContents(entry)
+      : `Modified at ${INDEX_TERMS[root]} ${format.number(modified)}`;
   return html`
-    <p class="note">
-      Modified at ${INDEX_TERMS[root]} ${format.number(modified)}. ${expiry}
-    </p>`;
+    <p class="note">${facts}. <${Expiry} entry=${entry} expiring=${expiring} /></p>`;
 }
 
 function KeySpaces({ current, me }) {
@@ -112,13 +121,22 @@ function LoadStatus({ root, entry, query }) {
   return !entry && html`<${Waiting} />`;
 }
 
-function NotFound({ entry: { root, path } }) {
-  const parent = parentOf(root, path);
-  const href = link.keys(root, parent);
+const PathLink = ({ label, root, path }) => html`
+  <p>
+    ${label}: <a class="mono" href=${link.keys(root, path)}>
+      <${Name} text=${path || "v3"} />
+    </a>
+  </p>`;
+
+function NotFound({ entry: { root, path }, me }) {
+  const similar = useQuery(me.roots.includes("v3") && existenceSource(path)).data?.path;
+  const isOther = similar && (root === "v2" || similar !== path);
+  const hint = html`<${PathLink} label="The v3 API has" root="v3" path=${similar} />`;
   return html`
     <div class="empty">
       <h2>Not found</h2>
-      <p>Parent directory: <a class="mono" href=${href}>${parent || "v3"}</a></p>
+      ${isOther && hint}
+      <${PathLink} label="Parent directory" root=${root} path=${parentOf(root, path)} />
     </div>`;
 }
 
@@ -128,9 +146,7 @@ function EntryView({ entry, history, directory, me, canEdit, setMode }) {
     return html`<${EmptyStore} root=${root} me=${me} />`;
   }
   if (kind === "directory") {
-    return html`
-      <div class="without-aside"><${ExportCommand} entry=${entry} /></div>
-      <${Entries} directory=${directory} openPath=${path} />`;
+    return html`<${Entries} directory=${directory} openPath=${path} />`;
   }
   const restore = (change) => {
     startRestore(entry, change);
@@ -140,7 +156,7 @@ function EntryView({ entry, history, directory, me, canEdit, setMode }) {
   const changes = html`
     <${KeyHistory} entry=${entry} history=${history} onRestore=${onRestore} />`;
   return html`
-    <${kind === "key" ? KeyValue : NotFound} entry=${entry} />
+    <${kind === "key" ? KeyValue : NotFound} entry=${entry} me=${me} />
     ${history && changes}`;
 }
 
@@ -148,7 +164,7 @@ const MODES = { view: EntryView, edit: Editor, delete: DeleteForm };
 
 /** The panel for a path. `entry`, `query` and `history` come from `useEntry`. */
 export function Panel(props) {
-  const { root, path, entry, query, me, canEdit } = props;
+  const { root, path, entry, expiring, query, me, canEdit } = props;
   const [mode, setMode] = useState(hasDraft({ root, path }) ? "edit" : "view");
   const hasButtons = entry && canEdit && mode === "view";
   const content = html`
@@ -161,7 +177,7 @@ export function Panel(props) {
           ${hasButtons && html`<${EditButtons} entry=${entry} setMode=${setMode} />`}
         <//>
       </header>
-      ${entry && html`<${Summary} entry=${entry} />`}
+      ${entry && html`<${Summary} entry=${entry} expiring=${expiring} />`}
       ${path === topOf(root) && html`<${KeySpaces} current=${root} me=${me} />`}
       <${LoadStatus} root=${root} entry=${entry} query=${query} />
       ${entry && content}

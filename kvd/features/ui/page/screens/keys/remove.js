@@ -1,22 +1,41 @@
 // The form that deletes a key or a directory.
 
+import { contentsSource } from "../../data/keys.js";
+import { useQuery } from "../../data/query.js";
 import { deleteEntry, useWrite } from "../../data/writes.js";
-import { encodeName, link, nameOf, navigate, parentOf } from "../../lib/paths.js";
+import { format } from "../../lib/format.js";
+import { typeableName } from "../../lib/names.js";
+import { link, nameOf, navigate } from "../../lib/paths.js";
 import { html, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
+import { Name } from "../../widgets/name.js";
 import { ManualRefresh } from "../../widgets/status.js";
 import { EDITING_ENDED, OUTCOME_UNKNOWN } from "./editor.js";
 import { describeContents } from "./entries.js";
 
-function describeScope(entry) {
+const isV2Directory = ({ root, kind }) => root === "v2" && kind === "directory";
+
+/** Describe all that is below a v2 directory, from the query of `contentsSource`. */
+function describeV2Contents({ data, error }) {
+  if (error) return `, which could not be counted. ${error.message}`;
+  if (!data) return ": counting…";
+  const directories = format.count(data.directories, "subdirectory", "subdirectories");
+  const counts = [format.count(data.keys, "key"), data.directories && directories];
+  const hidden = data.hasHidden
+    ? ""
+    : ", and any hidden keys, which only root can list";
+  return `: ${counts.filter(Boolean).join(" and ")}${hidden}.`;
+}
+
+function describeScope(entry, contents) {
   if (entry.kind !== "directory") return ".";
-  const nested = entry.root === "v2" ? ", including subdirectories" : "";
-  return ` and its contents: ${describeContents(entry)}${nested}.`;
+  if (entry.root === "v2") return ` and its contents${describeV2Contents(contents)}`;
+  return ` and its contents: ${describeContents(entry)}.`;
 }
 
 function describeWrite({ state, message }) {
   if (state === "unknown") return `${OUTCOME_UNKNOWN} ${message}`;
-  if (state !== "conflict") return message;
+  if (message || state !== "conflict") return message;
   return "Another client modified this. Cancel to see the change, or delete it anyway.";
 }
 
@@ -24,21 +43,26 @@ function describeWrite({ state, message }) {
  * Return what the user must type to delete a directory. It is never empty, and has no
  * characters that cannot be typed.
  */
-const confirmationOf = ({ path }) =>
-  (nameOf(path) || path).replace(/\p{C}/gu, encodeName);
+const confirmationOf = ({ path }) => typeableName(nameOf(path) || path);
 
 /** Return the Entry that the user agrees to delete. */
 function useTarget(entry, isForced) {
   const [opened] = useState(entry);
   // A deletion without a condition must show what the path has now.
-  const isV2Directory = entry.root === "v2" && entry.kind === "directory";
-  return isForced || isV2Directory ? entry : opened;
+  return isForced || isV2Directory(entry) ? entry : opened;
 }
 
 const Confirmation = ({ expected, onChange }) => html`
   <label>
-    <span>Type the directory name to confirm: <b class="mono">${expected}</b></span>
-    <input class="input mono" onInput=${(event) => onChange(event.target.value)} />
+    <span>
+      ${"Type the directory name to confirm: "}
+      <b class="mono"><${Name} text=${expected} /></b>
+    </span>
+    <input
+      class="input mono"
+      autofocus
+      onInput=${(event) => onChange(event.target.value)}
+    />
   </label>`;
 
 const AlreadyGone = ({ write, onClose }) => html`
@@ -54,19 +78,22 @@ const AlreadyGone = ({ write, onClose }) => html`
 export function DeleteForm({ entry, query, canEdit, onClose }) {
   const { root, path } = entry;
   const [typed, setTyped] = useState("");
-  const [write, run] = useWrite(({ state }) => {
-    if (state === "applied") navigate(link.keys(root, parentOf(root, path)));
+  const [write, run] = useWrite(({ state, parent }) => {
+    if (state === "applied") navigate(link.keys(root, parent));
   });
   // A new condition would fail again on a path that changes all the time.
   const isForced = write.state === "conflict";
   const target = useTarget(entry, isForced);
   const isDeleting = write.state === "pending" || write.state === "applied";
+  const contents = useQuery(isV2Directory(target) && contentsSource(path));
   if (entry.kind === "missing" && !isDeleting) {
     return html`<${AlreadyGone} write=${write} onClose=${onClose} />`;
   }
   const isDirectory = target.kind === "directory";
-  const isConfirmed = canEdit && (!isDirectory || typed === confirmationOf(target));
-  const remove = () => run(deleteEntry(target, { isForced }));
+  const isNamed = !isDirectory || typed === confirmationOf(target);
+  const isConfirmed = canEdit && isNamed && contents.state !== "loading";
+  const counted = contents.error ? undefined : contents.data;
+  const remove = () => run(deleteEntry({ ...target, contents: counted }, { isForced }));
   const submit = (event) => {
     event.preventDefault();
     // Enter submits the form even while it has no button.
@@ -74,7 +101,7 @@ export function DeleteForm({ entry, query, canEdit, onClose }) {
   };
   const confirmation = html`
     <${Confirmation} expected=${confirmationOf(target)} onChange=${setTyped} />`;
-  const isBusy = isDeleting || query.isRefreshing;
+  const isBusy = isDeleting || query.isRefreshing || contents.isRefreshing;
   const deleteButton = html`
     <button class="button danger" disabled=${isBusy || isForced}>
       ${isDeleting ? "Deleting…" : "Delete"}
@@ -86,8 +113,11 @@ export function DeleteForm({ entry, query, canEdit, onClose }) {
     <//>`;
   return html`
     <form class="edit" onSubmit=${submit}>
-      <${ManualRefresh} query=${query} subject="This directory" />
-      <p>Deletes <b class="mono">${path}</b>${describeScope(target)}</p>
+      <${ManualRefresh} query=${contents} subject="This directory" />
+      <p>
+        Deletes <b class="mono"><${Name} text=${path} /></b>
+        ${describeScope(target, contents)}
+      </p>
       ${isDirectory && confirmation}
       <p class="problem" role="alert">
         ${describeWrite(write)} ${!canEdit && EDITING_ENDED}

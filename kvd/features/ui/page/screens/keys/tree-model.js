@@ -5,8 +5,8 @@
 import { keepCurrent, readListing } from "../../data/keys.js";
 import { useQueries } from "../../data/query.js";
 import { perUser } from "../../data/session.js";
-import { ancestorsOf, isPrefix, parentOf, topOf } from "../../lib/paths.js";
-import { useLayoutEffect, useState } from "../../lib/preact.js";
+import { ancestorsOf, isPrefix, parentOf, topOf, viewState } from "../../lib/paths.js";
+import { useLayoutEffect, useMemo, useState } from "../../lib/preact.js";
 
 /**
  * @typedef {object} TreeRow
@@ -125,10 +125,14 @@ export function useKeyTree(roots, route, entry) {
   };
 
   const current = currentDirectory(queries, route, entry);
-  const [filter, setFilter] = useState(null);
-  const directory = isSamePlace(filter, current) ? filter : current;
-  const setMatch = (match) => setFilter({ ...current, match });
-  useLayoutEffect(() => setFilter(null), [placeId(current)]);
+  // The filter lasts while the directory does, and comes back with its view.
+  const kept = useMemo(() => ({ match: viewState().match }), [placeId(current)]);
+  const directory = { ...current, match: kept.match };
+  const setMatch = (match) => {
+    kept.match = match;
+    viewState().match = match;
+    rerender({});
+  };
 
   const isTop = path === topOf(root);
   useLayoutEffect(() => {

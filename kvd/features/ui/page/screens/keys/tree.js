@@ -7,6 +7,7 @@ import { link, navigate } from "../../lib/paths.js";
 import { html, useLayoutEffect, useState } from "../../lib/preact.js";
 import { Icon } from "../../widgets/controls.js";
 import { keyHandler, useShortcuts } from "../../widgets/keyboard.js";
+import { Name } from "../../widgets/name.js";
 import { Pending, PendingRows, Ttl } from "../../widgets/status.js";
 import { useVirtualList } from "../../widgets/virtual-list.js";
 import { Preview } from "./entries.js";
@@ -27,7 +28,7 @@ function DirectoryCells({ child, isOpen, count }) {
     : html`<${Pending} error=${error} />`;
   return html`
     <${Icon} name="twist" class=${isOpen ? "twist open" : "twist"} />
-    <span class="dir">${child.name || "/"}</span>
+    <span class="dir"><${Name} text=${child.name || "/"} /></span>
     <span class="peek" />
     <span class="end">${size}</span>`;
 }
@@ -36,7 +37,7 @@ function KeyCells({ child }) {
   const details = useChildDetails(child);
   return html`
     <span class="leaf" />
-    <span class="name">${child.name || "/"}</span>
+    <span class="name"><${Name} text=${child.name || "/"} /></span>
     <span class="peek"><${Preview} child=${child} details=${details} /></span>
     <span class="end ttl">
       <${Ttl} lease=${child.lease} countdown=${child.countdown} />
