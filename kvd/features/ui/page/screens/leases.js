@@ -3,7 +3,7 @@
 import { leaseTimesSource, lockSource, useLeases } from "../data/leases.js";
 import { useQueries, useQuery } from "../data/query.js";
 import { format } from "../lib/format.js";
-import { link, navigate } from "../lib/paths.js";
+import { link, updateLink } from "../lib/paths.js";
 import { html, useLayoutEffect, useState } from "../lib/preact.js";
 import { Button } from "../widgets/controls.js";
 import { Name } from "../widgets/name.js";
@@ -129,7 +129,7 @@ function Leases({ route, me }) {
   useLayoutEffect(() => setMatch(route.params.match ?? ""), [route]);
   const onInput = ({ target }) => {
     setMatch(target.value);
-    navigate(link.leases({ match: target.value }), { replace: true });
+    updateLink(link.leases({ match: target.value }));
   };
   const label = "Filter by key or lease ID";
   const content = me.read.v3.length
