@@ -5,7 +5,7 @@ The writes inside a lock's block need that lock.
 """
 
 import pickle
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -262,6 +262,44 @@ def test_fence_ends_with_the_block(run, client, lock, other, store):
         with pytest.raises(LockLost):
             async with lock as held:
                 await other.delete(held.key)
+        await client.put("/k", "new")
+
+    run(cleanup_after_loss())
+    assert store.values("/k") == {"/k": "new"}
+
+
+@pytest.mark.parametrize("delay", [0, 1])
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_task_that_outlives_its_block_writes_unless_the_lock_was_lost(
+    member, run, client, lock, other, store, is_lost, delay
+):
+    async def write_later():
+        await deferLater(member.reactor, delay)
+        with suppress(LockLost):
+            await client.put("/k", "new")
+
+    async def block():
+        with suppress(LockLost):
+            async with lock as held:
+                if is_lost:
+                    await other.delete(held.key)
+                writing = Deferred.fromCoroutine(write_later())
+        return [writing]
+
+    (writing,) = run(block())
+    run(writing)
+    assert store.values("/k") == {"/k": "old" if is_lost else "new"}
+
+
+def test_fence_ends_with_a_block_that_ends_in_another_context(
+    run, client, lock, other, store
+):
+    async def cleanup_after_loss():
+        stack = AsyncExitStack()
+        held = await stack.enter_async_context(lock)
+        await other.delete(held.key)
+        with pytest.raises(LockLost):
+            await Deferred.fromCoroutine(stack.aclose())
         await client.put("/k", "new")
 
     run(cleanup_after_loss())
