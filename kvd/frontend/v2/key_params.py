@@ -18,7 +18,9 @@ from kvd.net.http.query import form_fields, parse_form_into, parse_query_into
 _TRUE = frozenset((b"1", b"t", b"T", b"TRUE", b"true", b"True"))
 _FALSE = frozenset((b"0", b"f", b"F", b"FALSE", b"false", b"False"))
 
-_CONDITIONS: Final = ("prevExist", "prevValue", "prevIndex")
+# These map a name that a client may have misspelled to the field that it meant.
+_CONDITIONS: Final = {name: name for name in ("prevExist", "prevValue", "prevIndex")}
+_CONTENTS: Final = {"value": "value", "val": "value", "refresh": "refresh"}
 _MISSPELLING_BYTES_MAX: Final = 1 + max(map(len, _CONDITIONS))
 _FIELDS: Final = frozenset(
     b"value ttl dir refresh prevExist prevValue prevIndex noValueOnSuccess "
@@ -122,7 +124,7 @@ def read_params(request: Request) -> KeyParams:
         raise RequestError(ErrorCode.INVALID_FORM, problem)
     params = _parse_fields(fields, method)
     if method == "DELETE":
-        _reject_misspelled_conditions(fields)
+        _reject_misspellings(fields, _CONDITIONS)
         _reject_conditions_in_body(request, fields)
     return params
 
@@ -135,12 +137,16 @@ def _read_write_params(request: Request) -> KeyParams:
         params = KeyParams(value)
     else:
         params = _parse_fields(fields, request.method)
-        _reject_misspelled_conditions(fields)
+        _reject_misspellings(fields, _CONDITIONS)
     if value is None:
-        if not (params.dir or params.refresh or _has_only_options(request)):
-            raise RequestError(ErrorCode.INVALID_FORM, _NO_VALUE)
+        if not (params.dir or params.refresh):
+            if not _has_only_options(request):
+                raise RequestError(ErrorCode.INVALID_FORM, _NO_VALUE)
+            _reject_misspellings(fields, _CONTENTS)
     elif not value.isascii():
         require_utf8(value, "the value")
+    if not request.headers.form:
+        _reject_conditions_in_body(request, fields)
     return params
 
 
@@ -160,28 +166,28 @@ def _body_fields(request: Request) -> dict[bytes, bytes]:
 
 
 def _reject_conditions_in_body(request: Request, query: dict[bytes, bytes]) -> None:
-    """Reject a DELETE with a condition in its body, where it would have no effect."""
-    fields = _body_fields(request)
-    for name in (b"prevValue", b"prevIndex"):
-        if name in fields and name not in query:
-            problem = f'DELETE takes "{name.decode()}" in the URL, not in the body'
+    """Reject a condition in a body that is ignored, whatever the body's format."""
+    for condition in _CONDITIONS:
+        name = condition.encode()
+        if name not in query and (name in request.body or name in (request.form or ())):
+            problem = f'this request takes "{condition}" in the URL, not in the body'
             raise RequestError(ErrorCode.INVALID_FIELD, problem)
 
 
-def _reject_misspelled_conditions(fields: dict[bytes, bytes]) -> None:
+def _reject_misspellings(fields: dict[bytes, bytes], known: dict[str, str]) -> None:
     """
-    Reject a name that was meant as a condition. Ignoring it, like other unknown names,
-    would make the write unconditional.
+    Reject a name that was meant as a known one. Ignoring it, like other unknown names,
+    would make the write unconditional, or erase the value.
     """
     for name in fields:
         if name in _FIELDS or len(name) > _MISSPELLING_BYTES_MAX:
             continue
         text = name.decode("latin-1")
-        for condition in _CONDITIONS:
-            if condition.encode() not in fields and is_within_one_typo(
-                text.lower(), condition.lower()
+        for spelling, meant in known.items():
+            if meant.encode() not in fields and is_within_one_typo(
+                text.lower(), spelling.lower()
             ):
-                problem = f'unknown field "{text}"; did you mean "{condition}"?'
+                problem = f'unknown field "{text}"; did you mean "{meant}"?'
                 raise RequestError(ErrorCode.INVALID_FIELD, problem)
 
 

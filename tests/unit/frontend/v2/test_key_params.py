@@ -294,6 +294,12 @@ MISREAD_WRITES = {
     "prev_value": ("PUT prev_value=x", b"value=new", FORM_TYPE),
     "prevIdnex": ("DELETE prevIdnex=9", b"", FORM_TYPE),
     "condition in the body of a DELETE": ("DELETE", b"prevValue=x", FORM_TYPE),
+    "JSON condition of a DELETE": ("DELETE", b'{"prevValue": "x"}', JSON),
+    "JSON condition of a PUT": ("PUT value=new", b'{"prevExist": false}', JSON),
+    "condition sent as text": ("PUT refresh=true&ttl=5", b"prevValue=x", "text/plain"),
+    "another field name in the URL": ("PUT val=new", b"", FORM_TYPE),
+    "capital letter in the URL": ("PUT Value=new", b"", FORM_TYPE),
+    "misspelled refresh": ("PUT Refresh=true&ttl=5", b"", FORM_TYPE),
 }
 
 
@@ -316,6 +322,8 @@ def test_write_that_cannot_be_stored_as_meant_is_rejected(port, name, chunked):
         ("PUT", b"value=new&prevIndex=0", FORM_TYPE, "new"),
         ("PUT maxRetries=3&prevNode=1", b"value=new", FORM_TYPE, "new"),
         ("PUT prevExist=true&prevExists=true", b"value=new", FORM_TYPE, "new"),
+        ("PUT val=1", b"value=prevValue", FORM_TYPE, "prevValue"),
+        ("PUT prevExist=true&value=new", b'{"prevExist": true}', JSON, "new"),
         ("PUT", b"value=%E4%BD%A0", FORM_TYPE, "\u4f60"),
         ("DELETE prevValue=old", b"prevValue=old", FORM_TYPE, None),
     ],
