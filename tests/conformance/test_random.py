@@ -70,11 +70,21 @@ reads = st.builds(
     paths,
     optional(("recursive", either), ("sorted", true), ("quorum", either)),
 )
+live_watches = st.builds(
+    "{}?{}".format, paths, optional(("recursive", true), ("stream", true))
+)
+# From a past index, etcd ends a stream early, reports hidden keys, and reports the
+# deletion of /a to a watch of /ab. These watches avoid all three.
+indexed_watches = st.builds(
+    "{}?{}&waitIndex={}".format,
+    st.sampled_from(["/a/b", "/a/b/c", "/a/_h", "/a/_h/x", "/_h", "/_h/a", "/d"]),
+    optional(("recursive", true)),
+    indexes,
+)
 watches = st.builds(
-    "w{}> GET ${}?wait=true&{}".format,
+    "w{}> GET ${}&wait=true".format,
     st.integers(1, 6),
-    paths,
-    optional(("recursive", true), ("stream", true), ("waitIndex", indexes)),
+    st.one_of(live_watches, indexed_watches),
 )
 
 steps = st.lists(

@@ -239,11 +239,12 @@ HIDDEN = [
         "v<",
     ),
     row(
-        "the history includes hidden keys",
+        "a recursive watch from a past index and hidden keys",
         "PUT $/_h value=1",
         "PUT $/a/_b value=2",
+        "PUT $/a/b value=3",
         "GET $?wait=true&recursive=true&waitIndex=@1",
-        "GET $?wait=true&recursive=true&waitIndex=@2",
+        deviation="kvd skips them, as for a live watch, while etcd reports them",
     ),
 ]
 
@@ -495,12 +496,19 @@ HISTORY = [
         "GET $/a?wait=true&waitIndex=@2",
     ),
     row(
-        "a deleted directory matches plain string prefixes in history",
+        "a deleted directory matches the paths below it in history",
         "PUT $/d dir=true",
         "DELETE $/d?dir=true",
         "GET $/d?wait=true&waitIndex=@2",
         "GET $/d/never?wait=true&waitIndex=@1",
+    ),
+    row(
+        "a deleted directory and a longer name in history",
+        "PUT $/d dir=true",
+        "DELETE $/d?dir=true",
+        "PUT $/dxyz value=1",
         "GET $/dxyz?wait=true&waitIndex=@1",
+        deviation="kvd skips the other directory, while etcd reports its deletion",
     ),
     row(
         "a deleted file matches itself only in history",

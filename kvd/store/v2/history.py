@@ -77,8 +77,8 @@ class HistoryEvent(ValueClass):
         """
         True if the event deleted or expired a directory.
 
-        When replayed from the history, it matches every watch whose path starts with
-        the directory's key.
+        When replayed from the history, it matches every watch below the directory,
+        because the history does not record which of those paths existed.
         """
         return self.dir and self.action in _REMOVALS
 
@@ -178,6 +178,8 @@ class EventHistory:
     ) -> Event | None:
         """
         Return the first event at or after ``since`` that matches a watch, or None.
+
+        As for a live watch, names that are hidden below ``path`` do not match.
         """
         below = path if path == "/" else path + "/"
         for event in self.since(since, last=last):
@@ -186,8 +188,12 @@ class EventHistory:
             key = event.key
             if (
                 key == path
-                or (recursive and key.startswith(below))
-                or (event.dir and path.startswith(key) and event.removes_directory)
+                or (
+                    recursive
+                    and key.startswith(below)
+                    and key.rfind("/_") < len(below) - 1
+                )
+                or (event.removes_directory and path.startswith(key + "/"))
             ) and not event.refresh:
                 return event.event()
         return None

@@ -33,8 +33,7 @@ class WatchResult(NamedTuple):
 
     :ivar index: the etcd index when the watch started.
     :ivar event: the first matching event in the history, or None. If there is one, no
-        watcher is registered even for a stream, because etcd also sends only that
-        event.
+        watcher is registered. A stream then watches again from the next index.
     :ivar cancel: cancels the watch. It is idempotent.
     """
 
@@ -139,16 +138,10 @@ class WatcherHub:
             if recorded is None or recorded.refresh or not self._is_watched(recorded):
                 continue
             event = recorded.event()
-            key = recorded.key
-            for at in self._ancestor_path_lengths(key):
-                self._queue_for_path_watchers(key[:at] or "/", event, recursive=True)
             if recorded.removes_directory:
-                # The watched paths under a removed directory include the directory's
-                # own path, so its watchers need no separate lookup.
-                for path in list(self._watched_paths_under(key)):
+                for path in list(self._watched_paths_under(recorded.key + "/")):
                     self._queue_for_path_watchers(path, event)
-            else:
-                self._queue_for_path_watchers(key, event)
+            self.notify(event)
 
     def _is_watched(self, recorded: HistoryEvent) -> bool:
         """True if any watcher might match a history event."""

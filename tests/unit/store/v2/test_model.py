@@ -183,8 +183,8 @@ class Model:
                 and not refresh
                 and (
                     key == path
-                    or (recursive and key.startswith(path.rstrip("/") + "/"))
-                    or (gone and path.startswith(key))
+                    or (recursive and visible_below(path, key))
+                    or (gone and path.startswith(key + "/"))
                 )
             ):
                 seen.append(event)

@@ -1,9 +1,11 @@
-"""How v2 watches match live events and history events, which differs as in etcd."""
+"""How v2 watches match live events and history events."""
 
 from __future__ import annotations
 
 import pytest
 
+from kvd.store.state_machine import run_to_completion
+from kvd.store.v2.machine import V2
 from tests.support.reactor_timing import count_executed_lines
 
 NOW = 1_700_000_000_000_000_000
@@ -101,18 +103,41 @@ def test_deletion_in_a_hidden_directory_is_not_sent_to_watchers_of_its_parent(su
     assert actions_and_keys(beside) == [("delete", "/_h/d")]
 
 
-def test_watch_from_a_past_index_matches_by_string_prefix_and_sees_hidden_keys(subject):
+def test_watch_from_a_past_index_skips_hidden_keys_and_other_directories(subject):
     subject.set("/d/_h", "1")
     subject.set("/d/k", "2")
     subject.delete("/d", recursive=True)
     replay = subject.watch
-    assert actions_and_keys(replay("/d", recursive=True, since=1)) == [("set", "/d/_h")]
+    assert actions_and_keys(replay("/d", recursive=True, since=1)) == [("set", "/d/k")]
+    assert actions_and_keys(replay("/d/_h", since=1)) == [("set", "/d/_h")]
     assert actions_and_keys(replay("/", recursive=True, since=2)) == [("set", "/d/k")]
     assert actions_and_keys(replay("/d", since=1)) == [("delete", "/d")]
-    assert actions_and_keys(replay("/dxyz", since=1)) == [("delete", "/d")]
+    assert actions_and_keys(replay("/dxyz", since=1)) == []
     assert actions_and_keys(replay("/d/never/was", since=1)) == [("delete", "/d")]
     assert actions_and_keys(replay("/other", since=1)) == []
     assert actions_and_keys(replay("/", since=1)) == []
+
+
+def test_snapshot_delivers_neither_hidden_keys_nor_other_directories(
+    subject, make_subject
+):
+    subject.set("/d/_h", "1")
+    subject.delete("/d", recursive=True)
+    lagging = make_subject(V2)
+    paths = ("/", "/d", "/d/_h", "/dxyz")
+    seen = [lagging.watch(path, recursive=True, stream=True) for path in paths]
+    section = subject.v2.snapshot()
+    run_to_completion(
+        lagging.v2.prepare_restore(version=section.version, chunks=section.chunks)
+    )()
+    lagging.v2.publish()
+    deleted = ("delete", "/d")
+    assert list(map(actions_and_keys, seen)) == [
+        [deleted],
+        [deleted],
+        [("set", "/d/_h"), deleted],
+        [],
+    ]
 
 
 def test_replayed_file_deletion_is_not_sent_to_watchers_of_a_longer_path(subject):
