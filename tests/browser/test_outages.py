@@ -115,6 +115,7 @@ def test_long_time_range_shows_a_new_leader_without_a_periodic_reload(visit, mem
     page = visit(shown.url, "#/cluster?last=1d").page
     headline = page.locator(".headline")
     expect(headline).to_contain_text(f"{leader.name} has been the leader")
+    wait_for_status_polls(page, 2)  # The first status causes a reload.
     # No periodic reload is ever due, and the status keeps the title that it has.
     page.evaluate(
         """() => {

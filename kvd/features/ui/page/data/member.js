@@ -165,7 +165,7 @@ const readCluster = (range, context) =>
 
 // An empty time range leaves out the metrics.
 const readPresent = (context) =>
-  readCluster({ from: Math.round(memberTime()) }, context);
+  readCluster({ from: (session.status ?? session.me).time }, context);
 
 /** The source of the list of members. */
 export const membersSource = {
