@@ -322,10 +322,11 @@ UPDATE = [
         "GET $/f",
     ),
     row(
-        "an update ignores dir",
+        "an update with dir of a file",
         "PUT $/f value=1",
         "PUT $/f?prevExist=true dir=true",
         "GET $/f",
+        deviation="kvd rejects it, while etcd erases the value",
     ),
     row(
         "an update of a directory with a value returns 102",

@@ -51,6 +51,11 @@ writes = st.builds(
     conditions,
     values,
     optional(("dir", either), ("ttl", times), ("noValueOnSuccess", true)),
+).filter(
+    # If this update of a directory hits a key, only etcd erases its value.
+    lambda step: (
+        not all(field in step for field in ("prevExist=true", "dir=true", " value=&"))
+    )
 )
 plain_writes = st.builds("PUT ${} value={}".format, paths, values)
 directories = st.builds("PUT ${} dir=true".format, paths)
