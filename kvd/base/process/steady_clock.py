@@ -57,6 +57,7 @@ class SteadyReactor:
         self._followed_seconds = 0.0  # the sum of the steps that the timers have made
         self._timers: WeakSet[DelayedCall] = WeakSet()
         self._watcher: threading.Thread | None = None
+        self._lock = threading.Lock()  # for the timers and the watcher
 
     def __getattr__(self, name: str) -> object:
         return getattr(self._reactor, name)
@@ -73,10 +74,11 @@ class SteadyReactor:
         **kwargs: object,
     ) -> DelayedCall:
         """Call a function after a delay in monotonic time."""
-        self._start_watcher()
         self._follow_step()
         timer: DelayedCall = self._reactor.callLater(delay, function, *args, **kwargs)
-        self._timers.add(timer)
+        with self._lock:
+            self._timers.add(timer)
+            self._start_watcher()
         return timer
 
     def _measure_step(self) -> float:
@@ -104,7 +106,14 @@ class SteadyReactor:
 
     def _watch(self) -> None:
         # After a step back, no timer of the reactor fires, so only a thread can notice.
-        while self._reactor.running:
+        while self._reactor.running and self._keep_watching():
             time.sleep(_POLL_SECONDS)
             if self._measure_step():
                 self._reactor.callFromThread(self._follow_step)
+
+    def _keep_watching(self) -> bool:
+        """Give up the thread without timers, so that a closed client leaves none."""
+        with self._lock:
+            if not any(timer.active() for timer in self._timers):
+                self._watcher = None
+            return self._watcher is not None
