@@ -130,15 +130,12 @@ def run_client(namespace, program, line, **environ):
     [
         (0, "--insecure-discovery --discovery-srv plain.{domain} get /a", {}),
         (0, "--insecure-discovery --no-sync -D plain.{domain} get /a", {}),
-        (0, "--debug --no-sync --insecure-discovery -D plain.{domain} get /a", {}),
-        (0, "-D plain.{domain} get /a", {"ENDPOINTS": "http://127.0.0.1:2379"}),
         (0, "--no-sync --insecure-discovery -D both.{domain} get /a", {}),
         (2, "-D both.{domain} get /a", {}),
         (4, "--no-sync --insecure-discovery -D sealed.{domain} get /a", {}),
         (1, "-D none.{domain} get /a", {}),
         (1, "-D named.{domain} get /a", {}),
         (0, "get /a", {"DISCOVERY_SRV": "plain.{domain}", "INSECURE_DISCOVERY": "1"}),
-        (0, "-C http://127.0.0.1:2379 get /a", {"DISCOVERY_SRV": "plain.{domain}"}),
         (1, "-D none.{domain} get /a", {"DISCOVERY_SRV": "plain.{domain}"}),
         (
             0,
@@ -153,6 +150,21 @@ def test_srv_discovery_matches_etcdctl(namespace, status, line, environ):
     notified = run_client(namespace, "etcdctl", line, **environ)
     assert run_client(namespace, "kvctl", line, **environ) == notified
     assert notified[0] == status
+
+
+def test_flag_alone_chooses_the_cluster_beside_a_variable(namespace):
+    """etcdctl combines the two, and can fall back to the variable's cluster."""
+    url, domain = "http://127.0.0.1:2379", f"plain.{DOMAIN}"
+    assert run_client(namespace, "kvctl", f"-D {domain} get /a", ENDPOINTS=url)[0] == 1
+    done = run_client(namespace, "kvctl", f"-C {url} get /a", DISCOVERY_SRV=domain)
+    assert done == (0, "found\n", "")
+
+
+def test_debug_output_lists_the_discovered_endpoints(namespace):
+    line = f"--debug --no-sync --insecure-discovery -D plain.{DOMAIN} get /a"
+    theirs, ours = (run_client(namespace, it, line) for it in ("etcdctl", "kvctl"))
+    assert ours.err.startswith("Cluster-Endpoints: http://m1.")
+    assert ours.err.splitlines()[0] == theirs.err.splitlines()[0]
 
 
 def test_srv_discovery_finds_more_records_than_fit_in_a_udp_datagram(namespace):

@@ -492,7 +492,7 @@ def test_second_ctrl_c_skips_the_cleanup():
 import os, signal
 from kvd.cli.kvctl import __main__, program
 
-def run(*_):
+def run(*_, **__):
     try:
         signal.raise_signal(signal.SIGINT)
     finally:
