@@ -26,6 +26,7 @@ from urllib.parse import quote
 import attrs
 
 from kvd.base.mount_table import Mount, read_fstab, read_mounts
+from kvd.config import Config
 from kvd.errors import ConfigError
 
 
@@ -73,6 +74,13 @@ class MountCheck:
             )
         return ""
 
+    def has_no_files(self) -> bool:
+        """Return whether the data directory is missing or has no entries at all."""
+        try:
+            return not os.listdir(self._data_dir)
+        except OSError as error:
+            return isinstance(error, FileNotFoundError)
+
     def remember(self) -> None:
         """Write the note for a running member's mount, if it can outlast that mount."""
         mount = self._find_mount()
@@ -114,6 +122,16 @@ class MountCheck:
         mount = self._find_mount()
         points = _self_and_parents(self._data_dir)
         return points[: points.index(mount.point)] if mount else []
+
+
+def reject_bootstrap(config: Config, why_not_new: str) -> None:
+    """
+    Let an empty member continue only if its disk is there, or if it joins a cluster.
+
+    :raises ConfigError: with the result of :meth:`MountCheck.why_not_new`.
+    """
+    if why_not_new and config.initial_cluster_state != "existing":
+        raise ConfigError(why_not_new)
 
 
 def find_notes_directory() -> Path | None:

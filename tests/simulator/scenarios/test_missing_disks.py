@@ -21,7 +21,11 @@ def unmounted(monkeypatch):
 
     def create_mount_check(service):
         problem = PROBLEM if service._host in hosts else ""
-        return SimpleNamespace(why_not_new=lambda: problem, remember=lambda: None)
+        return SimpleNamespace(
+            why_not_new=lambda: problem,
+            has_no_files=lambda: False,  # Leave the decision to the opened storage.
+            remember=lambda: None,
+        )
 
     monkeypatch.setattr(MemoryService, "_create_mount_check", create_mount_check)
     return hosts

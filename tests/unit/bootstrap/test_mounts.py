@@ -202,3 +202,34 @@ def test_embedded_member_keeps_no_notes(homes):
     config = Config(data_dir=str(homes / "data"))
     service = KvdService(reactor=MemoryReactorClock(), config=config)
     assert service._create_mount_check() == MountCheck(config.data_dir, None)
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_rejected_start_creates_nothing_under_the_mount_point(machine, exists):
+    machine.list_in_fstab(machine.disk)
+    if exists:
+        machine.data.mkdir(parents=True)
+    with pytest.raises(ConfigError, match="is not mounted"):
+        first_service(machine)
+
+
+@pytest.mark.parametrize(
+    "options", [{"initial_cluster_state": "existing"}, {"autopilot": True}]
+)
+def test_member_that_may_join_starts_without_its_disk(machine, options):
+    machine.list_in_fstab(machine.disk)
+    assert first_service(machine, **options).name == "process"
+
+
+def test_directory_with_files_is_opened_before_it_is_judged(machine):
+    machine.list_in_fstab(machine.disk)
+    (machine.data / "member").mkdir(parents=True)
+    assert first_service(machine).name == "process"
+
+
+def first_service(machine, **options):
+    """Return the first service of a member, which precedes all that create files."""
+    config = Config(data_dir=str(machine.data), **options)
+    service = KvdService(reactor=MemoryReactorClock(), config=config)
+    service._create_mount_check = machine.check
+    return next(service._create_services())
