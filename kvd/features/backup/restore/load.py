@@ -54,6 +54,7 @@ from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
 from kvd.store.membership.history import History
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.state_machine import run_to_completion
+from kvd.store.v2.tree import Directory, Node, expand_directory_chain
 
 _SAVED: Final = b"kvd-backup "
 _HEADER: Final = re.compile(rb"kvd-backup 1 (\d{1,20}) \w{8}\n")
@@ -124,12 +125,30 @@ class LoadedBackup:
     notes: tuple[str, ...] = ()
 
     def describe(self) -> str:
-        """Return a line with the origin, and one with the size of the v3 data."""
+        """Return lines with the origin, and the size of the v3 and any v2 data."""
         v3 = self.state.v3
-        return (
+        text = (
             f"{self.origin}\nrevision {v3.revision}, {v3.count(EVERYTHING)} keys, "
             f"{len(v3.lessor.leases)} leases, {len(v3.accounts.users)} users"
         )
+        keys = _count_v2_keys(self.state.v2.find("/"))
+        users = len(self.state.v2_auth.user_names())
+        if keys or users:
+            text += f"\nand in the v2 API: {keys} keys, {users} users"
+        return text
+
+
+def _count_v2_keys(root: Node) -> int:
+    """Count the keys below a node, including hidden ones but no directories."""
+    count, pending = 0, [root]
+    while pending:
+        node = pending.pop()
+        if isinstance(node, Directory):
+            for children in node.child_dicts():
+                pending += map(expand_directory_chain, children.values())
+        else:
+            count += 1
+    return count
 
 
 def load_backup(source: Source, progress: Progress = lambda *_: None) -> LoadedBackup:

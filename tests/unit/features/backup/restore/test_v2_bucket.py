@@ -82,6 +82,18 @@ def test_v2_accounts_are_saved_even_without_v2_keys(member, load):
     assert auth.password_hash("root") == member._host.parts.auth.password_hash("root")
 
 
+def test_description_counts_v2_data_if_there_is_any(member, load):
+    assert "v2" not in load(generate(start_export(member))).describe()
+    for path in ("/a", "/dir/_hidden", "/deep" * 20):
+        set_key(member, path, "value")
+    url, user = f"{member.url}/v2/auth", {"user": "root", "password": "secret"}
+    member.result_of(member.http.put(f"{url}/users/root", json=user))
+    assert load(generate(start_export(member))).describe().splitlines()[1:] == [
+        "revision 2, 1 keys, 0 leases, 0 users",
+        "and in the v2 API: 3 keys, 1 users",
+    ]
+
+
 def test_snapshot_without_v2_data_has_only_the_buckets_of_etcd(member):
     assert BUCKET not in generate(start_export(member))
 
