@@ -419,10 +419,7 @@ def test_underscore_prefixed_keys_are_hidden_from_parent_listings_and_watches(su
     assert inside.steps() == itself.steps() == [("set", "/a/_h/k", 1)]
     subject.set("/a/_h/_i/k", "1")
     assert len(inside) == 1
-    # Replay from the history does not filter hidden keys.
-    assert subject.watch("/a", recursive=True, since=1).steps() == [
-        ("set", "/a/_h/k", 1)
-    ]
+    assert subject.watch("/a", recursive=True, since=1).steps() == []
 
 
 def test_snapshot_format_version_is_1():
