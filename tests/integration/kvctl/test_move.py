@@ -218,6 +218,8 @@ def test_move_between_tls_clusters_with_auth_keeps_the_passwords_of_restored_use
             # etcd's v2 keys are open, and the restore has raised kvd's revision.
             if target is old:
                 flags += ["--allow-open-target", "--allow-lower-revision"]
+            else:
+                flags += ["--allow-extra-access"]  # The snapshot still has eve.
             ends = sides[source][0], sides[target][0]
             with moving(tmp_path, *ends, *flags) as (process, log):
                 assert process.wait(WAIT_TIMEOUT_SECONDS) == 0, log()

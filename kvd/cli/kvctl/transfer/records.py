@@ -39,8 +39,8 @@ MARKER: Final = "kvctl-move"
 """
 The key that marks a cluster as the target of an unfinished migration.
 
-Its value is the source's cluster ID. The marker allows an interrupted migration to
-resume, and its absence protects a live cluster from being overwritten.
+Its value is the source's cluster ID. The marker tells an interrupted migration's copy
+from a live cluster, and prevents its use as a source.
 """
 _PAGE_KEYS_MAX: Final = 2000
 _PAGE_BYTES: Final = 1 << 20

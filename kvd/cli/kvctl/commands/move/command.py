@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from threading import Thread
 from typing import TYPE_CHECKING, Final
@@ -55,26 +55,24 @@ def run(context: Context) -> int:
     Run the migration, and return exit status 0, or 1 if the clusters still differ.
 
     :raises CommandError: if the flags are invalid or a cluster rejects a request.
-    :raises KeyboardInterrupt: if interrupted. Running the command again resumes the
-        migration.
+    :raises KeyboardInterrupt: if interrupted.
     """
     reactor = background_reactor()
     source, target = _connect_clusters(context, reactor)
     try:
         with progress_bar(context, "move", None) as advance:
             shown = advance if context.streams.err.isatty() else None
-            migration, account_apis = run_coroutine(
+            migration = run_coroutine(
                 _run_migration(context, reactor, source, target, shown)
             )
     except ClientError as problem:
         raise _command_error(problem, source, target) from None
     except KeyboardInterrupt:
-        context.warn("kvctl: interrupted; run the same command again to resume")
+        context.warn(
+            "kvctl: interrupted; run the command with --delete-others to resume"
+        )
         raise
-    status = _print_report(context, migration, target)
-    # This follows the report, because the stopped clients are waiting for that.
-    run_coroutine(warn_of_extra_access(source, target, account_apis))
-    return status
+    return _print_report(context, migration, target)
 
 
 def _command_error(
@@ -158,8 +156,8 @@ async def _run_migration(
     source: ClusterClients,
     target: ClusterClients,
     advance: ProgressCallback | None,
-) -> tuple[Migration, list[str]]:
-    """Return the finished migration, and the APIs whose accounts it has copied."""
+) -> Migration:
+    """Return the finished migration."""
     flags = ("endpoints",) if source is target else ("from", "to")
     for flag, clients in zip(flags, (source, target), strict=False):
         await check_reachable(flag, clients)
@@ -185,12 +183,38 @@ async def _run_migration(
     for api in account_apis:
         copy = copy_v2_accounts if api == "2" else copy_v3_accounts
         await copy(source, target)
-    await warn_of_extra_access(source, target, account_apis)
+    check_access = partial(_check_access, context, source, target, account_apis)
+    await check_access("no keys were copied", "run the command again")
     if not context.is_set("when-equal"):
         context.warn("kvctl: press Enter to start the switchover")
         _call_on_enter_key(context, reactor, move.request_switchover)
     await move.run()
-    return move, account_apis
+    if move.is_equal:
+        await check_access("the keys match", "point the clients to the target")
+    return move
+
+
+async def _check_access(
+    context: Context,
+    source: ClusterClients,
+    target: ClusterClients,
+    apis: Sequence[str],
+    state: str,
+    next_step: str,
+) -> None:
+    """
+    Fail if the target may grant access that the source has withdrawn.
+
+    :param state: what has happened to the keys, for the error.
+    :param next_step: what to do once that access is revoked, for the hint.
+    """
+    may_remain = await warn_of_extra_access(source, target, apis)
+    if may_remain and not context.is_set("allow-extra-access"):
+        raise CommandError(
+            f"move: the target may grant access that the source does not; {state}",
+            hint=f"act on the warnings above, and then {next_step}; "
+            "--allow-extra-access accepts such access",
+        )
 
 
 async def check_reachable(flag: str, clients: ClusterClients) -> None:

@@ -1,9 +1,10 @@
 """
-Warns of users and roles that have more access on the target than on the source.
+Finds users and roles that have more access on the target than on the source.
 
 A migration only adds accounts, because the target may have its own. Access that was
-withdrawn on the source after a snapshot, or during the migration, therefore remains.
-The exception is the v2 role ``guest``, which would open the moved keys to everyone.
+withdrawn on the source after a snapshot, or during the migration, therefore remains,
+and the migration fails until an operator has revoked or accepted it. Only the v2 role
+``guest``, which would open the moved keys to everyone, is restricted automatically.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from kvd.store.mvcc.permissions import KeyRanges
 _ROOT: Final = "root"
 _GUEST: Final = "guest"
 _RETRY_SECONDS: Final = 10.0
-"""How long to wait for a cluster. The source may be shut down after the switchover."""
+"""How long to wait for a cluster. After the switchover, the clients are waiting too."""
 
 
 class _Access(NamedTuple):
@@ -125,9 +126,11 @@ async def read_guest(cluster: ClusterClients) -> Role:
 
 async def warn_of_extra_access(
     source: ClusterClients, target: ClusterClients, apis: Iterable[str]
-) -> None:
+) -> bool:
     """
-    Compare the accounts, and report a failure to do so instead of raising it.
+    Compare the accounts, and return whether withdrawn access may remain on the target.
+
+    A failure to compare them is reported instead of raised, and the result is True.
 
     The role ``guest`` is restricted first, since it may have changed on the source.
 
@@ -135,18 +138,25 @@ async def warn_of_extra_access(
     """
     source = attrs.evolve(source, retry_seconds=_RETRY_SECONDS)
     target = attrs.evolve(target, retry_seconds=_RETRY_SECONDS)
+    may_remain = False
     for api in apis:
         read = _read_v2_accounts if api == "2" else _read_v3_accounts
         try:
             if api == "2":
                 await restrict_guest(source, target)
-            for line in _describe_extra_access(await read(source), await read(target)):
+            allowed = await read(source)
+            for line in _describe_extra_access(allowed, await read(target)):
                 target.report(f"warning: v{api} {line}")
+                # Authentication needs the user root. Without it, accounts restrict
+                # nobody on the source.
+                may_remain |= _ROOT in allowed.users
         except ClientError as problem:
+            may_remain = True
             target.report(
                 f"warning: cannot compare the v{api} users and roles, so review those "
                 f"of the target yourself: {problem}"
             )
+    return may_remain
 
 
 def _describe_extra_access(source: _Accounts, target: _Accounts) -> Iterator[str]:

@@ -60,12 +60,14 @@ class Migration:
         Check that the target cluster may be overwritten, and mark it as being migrated
         to.
 
-        The mark is a special key, which lets an interrupted migration resume.
+        The mark is a special key, which identifies an interrupted migration. Clients
+        may have written to the target since then, and their changes look the same as
+        those that the source has made, so resuming also needs ``delete_others``.
 
         :param delete_others: True if the target's existing keys may be deleted or
             overwritten.
-        :raises CommandError: if the target has keys that this migration did not write,
-            or its revision cannot be raised above the source's.
+        :raises CommandError: if the target has keys and ``delete_others`` is false, or
+            its revision cannot be raised above the source's.
         """
         unmarked = []
         for migrator in self.migrators:
@@ -78,18 +80,8 @@ class Migration:
             _, mark = await migrator.target.read_migration_marker()
             if not mark:
                 unmarked.append(migrator.target)
-            is_copy = mark == await migrator.source.cluster_id()
-            # Even when resuming, do not overwrite the target if the source is empty.
-            # The source may have lost its keys, leaving the target as the only copy.
-            may_proceed = delete_others or (
-                is_copy and await migrator.source.has_keys()
-            )
-            if not may_proceed and await migrator.target.has_keys():
-                raise CommandError(
-                    "move: the target already has keys "
-                    f"({migrator.target.display_name}), so nothing was written; "
-                    "use --delete-others to replace them"
-                )
+            if not delete_others and await migrator.target.has_keys():
+                raise await _occupied_target_error(migrator, mark)
         for migrator in self.migrators:
             await migrator.target.write_migration_marker(
                 await migrator.source.cluster_id()
@@ -106,7 +98,7 @@ class Migration:
                 await migrator.detect_import_support()
                 await migrator.check_revision_gap()
         except CommandError:
-            # A marker would let the next run overwrite the target unasked.
+            # A marker would present the target's own keys as an interrupted copy.
             for store in unmarked:
                 await store.write_migration_marker("")
             raise
@@ -262,3 +254,20 @@ class Migration:
         if is_due and status != self._last_status:
             self._last_status, self._reported_seconds = status, now
             self._report(status)
+
+
+async def _occupied_target_error(migrator: StoreMigrator, mark: str) -> CommandError:
+    """Explain why a target with keys is rejected, given the value of its marker."""
+    name, source = migrator.target.display_name, migrator.source
+    # Do not suggest resuming if the source is empty. It may have lost its keys, leaving
+    # the target as the only copy.
+    if mark == await source.cluster_id() and await source.has_keys():
+        return CommandError(
+            f"move: the target has keys from an unfinished move ({name}), and resuming "
+            "would undo any writes of clients to the target, so nothing was written",
+            hint="if no client has written to the target, resume with --delete-others",
+        )
+    return CommandError(
+        f"move: the target already has keys ({name}), so nothing was written; "
+        "use --delete-others to replace them"
+    )

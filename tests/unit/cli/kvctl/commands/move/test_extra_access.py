@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from kvd.cli.kvctl.commands.move.command import _run_migration
 from kvd.cli.kvctl.commands.move.extra_access import warn_of_extra_access
+from kvd.cli.kvctl.errors import CommandError
+from tests.unit.cli.kvctl.fake_transport import make_context
 
 
 def compare(clusters, api):
@@ -69,3 +72,42 @@ def test_account_comparison_gives_up_with_a_warning_if_the_source_is_down(
     clusters.source.member.stop()
     compare(clusters, api)
     assert f"cannot compare the v{api} users" in clusters.messages[-1]
+
+
+def start_move(clusters, flags="", *, on_source, on_target):
+    """Create the given v3 users and one key, and start the command."""
+    source, target = clusters.source, clusters.target
+    for cluster, names in ((source, on_source), (target, on_target)):
+        for name in names.split():
+            call(cluster, "user/add", name=name, password="sesame")
+    source.result_of(source.v3.put("/secret", "1"))
+    context = make_context(f"move --only 3 --when-equal {flags}")
+    clock = source.side.v3.clock
+    return clusters.start(
+        _run_migration(context, clock, source.side, target.side, None)
+    )
+
+
+def test_no_keys_move_to_a_target_with_a_user_that_the_source_lacks(clusters):
+    results = start_move(clusters, on_source="root", on_target="root eve")
+    with pytest.raises(CommandError, match="no keys were copied"):
+        clusters.finish(results)
+    assert "/secret" not in clusters.target.values_by_key()
+
+
+def test_move_fails_if_a_user_is_removed_from_the_source_meanwhile(clusters):
+    results = start_move(clusters, on_source="root eve", on_target="root")
+    clusters.until(lambda: "/secret" in clusters.target.values_by_key())
+    call(clusters.source, "user/delete", name="eve")
+    with pytest.raises(CommandError, match="the keys match"):
+        clusters.finish(results)
+
+
+@pytest.mark.parametrize(
+    ("flags", "on_source"),
+    [("", "root eve"), ("", ""), ("--allow-extra-access", "root")],
+    ids=["same users", "open source", "accepted"],
+)
+def test_users_of_the_target_can_be_legitimate(clusters, flags, on_source):
+    results = start_move(clusters, flags, on_source=on_source, on_target="root eve")
+    assert clusters.finish(results).is_equal

@@ -196,9 +196,23 @@ def test_resumed_migration_applies_deletes_made_while_interrupted(
     clusters.until(lambda: results)
     source.result_of(source.v3.delete("/removed"))
     source.result_of(source.v2.delete("/removed"))
-    clusters.run_migration(clusters.move(2, 3))
+    clusters.run_migration(clusters.move(2, 3), delete_others=True)
     assert target.values_by_key() == source.values_by_key() == {"/kept": "1"}
     assert target.tree() == {"/kept": "1"}
+
+
+@pytest.mark.parametrize("api", [2, 3])
+def test_resuming_does_not_erase_what_clients_wrote_to_the_target(clusters, api):
+    source, target = clusters.source, clusters.target
+    put_all(source, {"/a": "1"})
+    source.result_of(source.v2.set("/a", "1"))
+    first = clusters.move(api)
+    clusters.finish(clusters.start(first.prepare_target(delete_others=False)))
+    target.result_of((target.v2.set if api == 2 else target.v3.put)("/new", "mine"))
+    with pytest.raises(CommandError, match="unfinished move") as caught:
+        clusters.run_migration(clusters.move(api))
+    assert "--delete-others" in caught.value.hint
+    assert (target.tree() if api == 2 else target.values_by_key())["/new"] == "mine"
 
 
 @pytest.mark.slow
@@ -499,8 +513,8 @@ def test_non_utf8_v2_value_makes_the_migration_report_a_difference_on_every_run(
     source = clusters.source
     store_old_bytes(source.member, b"/raw", b"\xff")
     source.result_of(source.v2.set("/a", "1"))
-    for _ in range(2):  # the second run needs no --delete-others
-        move = clusters.run_migration(clusters.move(2))
+    for is_rerun in (False, True):
+        move = clusters.run_migration(clusters.move(2), delete_others=is_rerun)
         assert not move.is_equal
         assert len(move.migrators[0].full_comparison.lossy.lines) == 1
 

@@ -273,7 +273,8 @@ def test_resumed_migration_updates_the_revisions_of_keys_whose_value_is_unchange
     source.result_of(delete(KEYS[1]))
     for key in KEYS[:2]:
         source.result_of(put(key, "1"))
-    assert clusters.run_migration(make_migration(clusters, api, imports)).is_equal
+    second = make_migration(clusters, api, imports)
+    assert clusters.run_migration(second, delete_others=True).is_equal
     assert_preserved(clusters, api, imports)
     assert revisions(clusters.target, api)[KEYS[-1]] == untouched
 
