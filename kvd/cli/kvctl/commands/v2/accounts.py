@@ -53,7 +53,7 @@ class Account(NamedTuple):
         path = _account_path(self.kind, self.name)
         body = (encode_json(document).encode(), JSON) if document else ()
         response = self.cluster.send(
-            ClientRequest(method, path, *body), deadline=deadline
+            ClientRequest(method, path, *body), once=method != "GET", deadline=deadline
         )
         documents.check_status(response, *accepted)
         return response
@@ -106,7 +106,7 @@ def remove_account(context: Context) -> None:
 def toggle_auth(context: Context) -> None:
     verb = context.path[-1]
     request = ClientRequest("PUT" if verb == "enable" else "DELETE", _AUTH_ENABLE_PATH)
-    documents.check_status(_connect(context).send(request), 200, 201)
+    documents.check_status(_connect(context).send(request, once=True), 200, 201)
     context.print_lines(f"Authentication {verb.title()}d")
 
 
@@ -132,6 +132,12 @@ def add_user(context: Context) -> None:
     if not colon:
         password = prompt_password(context.streams, _NEW_PASSWORD)
     user = given._replace(name=name)
+    # The same request creates a user and changes a password. An empty name would list
+    # the users here, so leave it to the server to reject.
+    if name and _shows_user(user.send("GET", accepted=(200, 404))):
+        raise CommandError(
+            f"user {name} already exists", hint="change a password with user passwd"
+        )
     user.send("PUT", _user_document(name, password), accepted=(200, 201))
     context.print_lines(f"User {name} created")
 
@@ -170,11 +176,17 @@ def _check_user_exists(user: Account) -> None:
     :raises ClusterError: with the server's error message.
     """
     response = user.send("GET", accepted=(200, 404))
-    if response.status == 404:
-        message = documents.text_field(documents.parse_object(response.body), "message")
-        # The status is the same if the user exists, but has a role that does not.
-        if ErrorKind.V2_ROLE_MISSING not in error_kinds(message):
-            documents.check_status(response, 200)
+    if not _shows_user(response):
+        documents.check_status(response, 200)
+
+
+def _shows_user(response: EndpointResponse) -> bool:
+    """Return whether the response to a user's ``GET`` shows that the user exists."""
+    if response.status != 404:
+        return True
+    # The status is also 404 if the user exists, but has a role that does not.
+    message = documents.text_field(documents.parse_object(response.body), "message")
+    return ErrorKind.V2_ROLE_MISSING in error_kinds(message)
 
 
 def _parse_role_names(user: dict[str, Any]) -> list[str]:

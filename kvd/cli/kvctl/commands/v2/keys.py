@@ -42,10 +42,9 @@ def send_key_request(
     body = encode_form(fields).encode("ascii") if method in {"PUT", "POST"} else None
     content_type = "" if method == "GET" else FORM
     request = ClientRequest(method, key_request_path(key, query), body, content_type)
-    # Only reads, updates and plain sets are idempotent. Repeating any other write that
-    # took effect would report a false error, or create a second in-order key.
-    overwrites = method == "PUT" and (not query or query.get("prevExist") == "true")
-    once = method != "GET" and not overwrites
+    # Even a plain set is not idempotent: its repetition could overwrite what another
+    # client has written since the first attempt.
+    once = method != "GET"
     try:
         return parse_response(context.cluster.send(request, once=once))
     except (ClusterError, KeysApiError) as error:

@@ -79,9 +79,9 @@ def test_user_get_failure_reports_the_reason(response, message):
 def test_a_user_is_added_with_the_password_that_was_given_or_typed(
     line, stdin, name, password
 ):
-    result = run(line, (201, ANN), stdin=stdin)
+    result = run(line, GONE, (201, ANN), stdin=stdin)
     assert (result.status, result.out) == (0, f"User {name} created\n")
-    assert result.sent[0][:2] == ("PUT", f"/v2/auth/users/{name}")
+    assert result.sent[1][:2] == ("PUT", f"/v2/auth/users/{name}")
     assert body(result) == {"user": name, "password": password, "roles": None}
 
 
@@ -90,9 +90,16 @@ def test_a_user_is_added_with_the_password_that_was_given_or_typed(
 )
 def test_empty_password_is_validated_by_the_server(line, stdin):
     words = "Cannot create user ann with an empty password"
-    result = run(line, (400, {"message": words}), stdin=stdin)
+    result = run(line, GONE, (400, {"message": words}), stdin=stdin)
     assert (result.status, result.err) == (1, f"{words}\n")
     assert body(result) == {"user": "ann", "roles": None}
+
+
+@pytest.mark.parametrize("found", [ANN, NO_ROLE])
+def test_user_add_does_not_replace_the_password_of_an_existing_user(found):
+    result = run("user add ann:other", found)
+    assert (result.status, result.err) == (1, "user ann already exists\n")
+    assert [method for method, _, _ in result.sent] == ["GET"]
 
 
 @pytest.mark.parametrize("found", [ANN, NO_ROLE])
@@ -187,4 +194,4 @@ def test_auth_enable_and_disable_send_the_expected_request(line, method, message
 def test_status_401_without_a_username_prints_a_hint(line):
     result = run(line, (401, {"message": "Insufficient credentials"}))
     assert (result.status, "--user" in result.hint) == (1, True)
-    assert run(line, (404, {"message": "none"})).hint == ""
+    assert run(line, (400, {"message": "none"})).hint == ""
