@@ -42,6 +42,8 @@ from kvd.client.values import Text
 # The v2 key that marks a cluster as a migration's target. The leading underscore hides
 # it from listings.
 _MARKER = f"/_{MARKER}"
+# The key that is imported, and then deleted, to raise the etcd index.
+_INDEX_KEY = "/_kvctl-import"
 _Write: TypeAlias = Callable[..., Awaitable[Response]]
 
 
@@ -114,6 +116,25 @@ class V2Store:
         revisions = Revisions(index, index)
         marker = Record(_MARKER.encode(), cluster_id.encode(), revisions=revisions)
         return await try_import(self._import_record(marker))
+
+    async def raise_index(self, index: int, readable_key: bytes) -> bool:
+        """
+        Raise the etcd index to ``index`` if it is lower, which needs kvd's import API.
+
+        :param readable_key: a key that the user may read. It need not exist.
+        :returns: False if the index stays lower.
+        """
+        try:
+            current = (await self._get(readable_key, is_recursive=False)).etcd_index
+        except (KeyNotFound, NotADirectory) as absent:
+            current = absent.index
+        if current >= index:
+            return True
+        record = Record(_INDEX_KEY.encode(), b"", revisions=Revisions(index, index))
+        if not await try_import(self._import_record(record)):
+            return False
+        await self._delete_key(_INDEX_KEY)
+        return True
 
     async def compact(self) -> None:
         """Do nothing, because the v2 event history cannot be compacted on request."""

@@ -47,6 +47,10 @@ def run(context: Context) -> int:
             lossy=context.is_set("lossy"),
             dry=context.is_set("dry-run"),
         )
+        if ordered:
+            start = file.tell()
+            end.run(importer.keep_queue_order(read_records(file, api)))
+            file.seek(start)
         records = (records_in_creation_order if ordered else read_records)(file, api)
         jobs = context.int_flag("jobs")
         with (

@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 
 import pytest
+from twisted.internet.defer import fail
 
 from kvd.cli.kvctl.commands.import_.importer import NOTES_MAX
 from kvd.cli.kvctl.transfer.records import Record, Revisions
+from kvd.client import RequestRejected
+from kvd.client.v2 import Client
 from kvd.client.v3 import prefix
 from tests.unit.cli.kvctl.transfer.files import (
     export_file,
@@ -306,3 +309,32 @@ def test_invalid_file_or_flag_sends_no_request(transfers, line, file, message):
 @pytest.mark.parametrize("jobs", ["0", "257"])
 def test_number_of_jobs_is_limited(kvctl, jobs):
     assert "1<=x<=256" in kvctl("import", "-", "--jobs", jobs).err
+
+
+QUEUED = f"/p/{500:020}"
+QUEUE_FILE = export_file(v2_record(QUEUED, b"old")).replace(
+    b'"index":3', b'"index":500'
+)
+
+
+def test_new_in_order_keys_sort_after_imported_ones(transfers):
+    assert transfers.run("import -", QUEUE_FILE).status == 0
+    assert (
+        transfers.result_of(transfers.v2.create_in_order("/p", "new")).node.key > QUEUED
+    )
+    assert transfers.node("/_kvctl-import") is None
+
+
+def test_in_order_keys_are_rejected_if_the_index_cannot_be_raised(
+    transfers, monkeypatch
+):
+    missing = RequestRejected(404, "404 page not found")
+    monkeypatch.setattr(Client, "import_node", lambda *_, **__: fail(missing))
+    assert "--unordered" in transfers.run("import -", QUEUE_FILE).hint
+    assert not transfers.tree()
+    # Neither a name that the cluster's index has reached nor an arbitrary number
+    # needs a higher index.
+    transfers.put("/other", "1")
+    file = export_file(*(v2_record(f"/p/{number:020}", b"") for number in (1, 10**18)))
+    assert transfers.run("import -", file).status == 0
+    assert transfers.run("import - --unordered", QUEUE_FILE).status == 0
