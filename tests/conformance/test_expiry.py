@@ -229,12 +229,12 @@ ENDS = [
         "v< nothing",
     ),
     row(
-        "a stream gets two events when its own key expires",
+        "a stream gets one event when its own key expires",
         "PUT $/a value=1&ttl=1",
         "w> GET $/a?wait=true&stream=true",
         "w<",
-        "w<",
         "w< nothing",
+        deviation="etcd sends a stream the removal of its own key twice",
     ),
 ]
 

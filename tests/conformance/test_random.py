@@ -102,13 +102,28 @@ steps = st.lists(
 )  # fmt: skip
 
 
+def path_of(step: str) -> str:
+    return step.partition("$")[2].partition("?")[0].rstrip("/")
+
+
+def avoid_repeated_removals(steps: list[str]) -> list[str]:
+    """Don't stream a path that is deleted, since only etcd reports that twice."""
+    deleted = {path_of(step) for step in steps if step.startswith("DELETE")}
+    return [
+        step.replace("stream=true", "stream=false")
+        if path_of(step) in deleted
+        else step
+        for step in steps
+    ]
+
+
 @settings(
     max_examples=EXAMPLES,
     deadline=None,
     print_blob=True,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
-@given(steps=steps)
+@given(steps=steps.map(avoid_repeated_removals))
 def test_random_v2_requests_match_etcd(steps, pair) -> None:
     end = ("GET $?recursive=true&sorted=true", "GET $?recursive=true")
     sequence = Row("a random sequence", (*steps, *end), listens=True)

@@ -8,6 +8,8 @@ from tests.conformance.rows import RawStep, names, row
 
 pytestmark = pytest.mark.oracle
 
+REPEATED_REMOVAL = "etcd sends a stream the removal of its own key twice"
+
 LIVE = [
     row(
         "a watch sends headers immediately and ends with the event",
@@ -277,7 +279,7 @@ ANCESTORS = [
         "w<",
     ),
     row(
-        "a stream at a deleted file gets two events",
+        "a stream at a deleted file gets one event",
         "PUT $/a value=1",
         "w> GET $/a?wait=true&stream=true",
         "DELETE $/a",
@@ -285,9 +287,10 @@ ANCESTORS = [
         "w<",
         "w<",
         "w<",
+        deviation=REPEATED_REMOVAL,
     ),
     row(
-        "a stream at a file deleted by comparison gets two events",
+        "a stream at a file deleted by comparison gets one event",
         "PUT $/a value=1",
         "w> GET $/a?wait=true&stream=true",
         "DELETE $/a?prevValue=1",
@@ -295,9 +298,10 @@ ANCESTORS = [
         "w<",
         "w<",
         "w<",
+        deviation=REPEATED_REMOVAL,
     ),
     row(
-        "a stream at a deleted directory gets two events",
+        "a stream at a deleted directory gets one event",
         "PUT $/d/a value=1",
         "w> GET $/d?wait=true&stream=true",
         "v> GET $/d?wait=true&stream=true&recursive=true",
@@ -309,6 +313,7 @@ ANCESTORS = [
         "v<",
         "v<",
         "v<",
+        deviation=REPEATED_REMOVAL,
     ),
     row(
         "a stream below a deleted directory gets one event",

@@ -113,10 +113,9 @@ class WatcherHub:
 
     def notify_removal(self, event: Event, removed: Node) -> None:
         """
-        Queue a deletion or expiry for the watchers of the node and its descendants.
+        Queue a deletion or expiry for the watchers of the node's descendants.
 
-        A streaming watcher of the removed path itself receives the event a second time
-        from :meth:`notify`. etcd sends the same duplicate.
+        The watchers of the removed path itself receive it from :meth:`notify`.
 
         :param removed: the removed node with its subtree.
         """
@@ -128,7 +127,6 @@ class WatcherHub:
             for path in list(self._watched_paths_under(key + "/")):
                 if lookup.exists(path):
                     self._queue_for_path_watchers(path, event)
-        self._queue_for_path_watchers(key, event)
 
     def catch_up(self, events: Iterable[HistoryEvent | None]) -> None:
         """

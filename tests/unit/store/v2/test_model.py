@@ -146,9 +146,9 @@ class Model:
 
     def remove(self, action, path):
         prev = self.view(path)
-        gone = {path, *self.below(path)}
+        gone = set(self.below(path))
         self.index += 1
-        for p in gone:
+        for p in (path, *gone):
             del self.nodes[p]
         shown = (path, None, prev[2], None, self.index, prev[5])
         return self.tell(action, shown, prev, gone=gone)

@@ -326,9 +326,9 @@ def test_recursive_watch_survives_recreation_of_its_directory(subject):
     subject.delete("/d", recursive=True)
     gone = ("delete", "/d")
     notified = [(e.action, e.node.key) for e in stream]
-    assert notified == [gone, gone, ("set", "/d/x"), ("set", "/d/y"), gone, gone]
+    assert notified == [gone, ("set", "/d/x"), ("set", "/d/y"), gone]
     assert [(e.action, e.node.key) for e in child] == [gone, ("set", "/d/x"), gone]
-    assert [(e.action, e.node.key) for e in plain] == [gone, gone, gone, gone]
+    assert [(e.action, e.node.key) for e in plain] == [gone, gone]
 
 
 # -- Events stay in order across a failover --------------------------------------------

@@ -78,7 +78,7 @@ def test_directory_removal_is_cheap_with_many_deep_watchers(subject, shared):
     assert all(actions_and_keys(item) == [("delete", "/d")] for item in seen)
 
 
-def test_streaming_watcher_gets_the_deletion_of_its_own_key_twice(subject):
+def test_streaming_watcher_gets_the_deletion_of_its_own_key_once(subject):
     for remove in (
         lambda: subject.delete("/k"),
         lambda: subject.cad("/k", prev_value="1"),
@@ -89,7 +89,7 @@ def test_streaming_watcher_gets_the_deletion_of_its_own_key_twice(subject):
         above = subject.watch("/", recursive=True, stream=True)
         one = subject.watch("/k")
         remove()
-        assert (len(stream), len(above), len(one)) == (2, 1, 1)
+        assert (len(stream), len(above), len(one)) == (1, 1, 1)
         stream.watched.cancel()
         above.watched.cancel()
 
