@@ -31,6 +31,7 @@ from kvd.store.membership.codec import encode_record
 from kvd.store.membership.feature_level import NEWEST, REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
+from kvd.store.v2.expiry import SECOND_NS
 
 _READ_BYTES: Final = 1 << 20
 _BACKUP_ADVICE: Final = (
@@ -91,7 +92,13 @@ async def force_new_cluster(
     if needs_bump(recovered, cluster):
         bodies = encode_bumps(mark, cluster, time_ns)
         requests = revision_bump_requests(cluster, bodies, time_ns)
-    log = await commit_without_vote(opened, identity, changes, requests, time_ns)
+    # The lost members may have held elections that this one has missed, and Patroni
+    # rejects a lower term under the same cluster ID. Elections are rarer than seconds.
+    has_new_id = recovered.is_restored or recovered.backup_source is not None
+    term_min = 0 if has_new_id else time_ns // SECOND_NS
+    log = await commit_without_vote(
+        opened, identity, changes, requests, time_ns, term_min=term_min
+    )
     await opened.persistence.reset_directory_identity()
     if recovered.copy_marker is not None:
         await opened.persistence.clear_copy_marker()
@@ -108,8 +115,14 @@ async def commit_without_vote(
     changes: Sequence[ConfigChange],
     requests: Sequence[EntryRequest],
     time_ns: int,
+    *,
+    term_min: int = 0,
 ) -> InitialLog:
-    """Append entries that leave this member the only voter, and commit the log."""
+    """
+    Append entries that leave this member the only voter, and commit the log.
+
+    :param term_min: the entries' term is above this one, and above the member's own.
+    """
     recovered = opened.recovered
     hard_state, entries = recovered.hard_state, recovered.entries
     snapshot_index = recovered.snapshot.index if recovered.snapshot is not None else 0
@@ -122,7 +135,7 @@ async def commit_without_vote(
             requests,
             last_index=last_index,
             member_id=identity.member_id,
-            term=hard_state.term,
+            term=max(hard_state.term, term_min),
             time_ns=time_ns,
         )
         await opened.persistence.save(hard_state, added, None)

@@ -56,7 +56,7 @@ from tests.unit.bootstrap.disaster_recovery.force_helpers import (
     forced,
     three_member_records,
 )
-from tests.unit.replica.apply.conftest import Machines
+from tests.unit.replica.apply.conftest import NOW, Machines
 from tests.unit.replica.storage.fakes import (
     IDENTITY,
     PowerCut,
@@ -76,6 +76,7 @@ from tests.unit.server.harness import (
 )
 
 NEWER = NEWEST + 1  # the feature level of a future release
+TERM = NOW // 10**9 + 1
 BUMP_ENTRIES = 4  # the mark, two that raise the feature level, and the revision bump
 
 
@@ -424,13 +425,22 @@ def final_member_ids(machine):
     return [record.member_id for record in cluster.members()]
 
 
+def test_forced_term_exceeds_those_that_the_survivor_has_missed():
+    """Clients such as Patroni reject a term below the highest that they have seen."""
+    first = forced(bootstrapped_storage().reopen()).hard_state.term
+    assert first > 1_000_000
+    # The first forced member is lost after 50 elections, and another one is forced.
+    second = forced(bootstrapped_storage().reopen(), NOW + 60 * 10**9).hard_state.term
+    assert second > first + 50
+
+
 def test_force_new_cluster_keeps_uncommitted_entries():
     # The commit index on disk lags by one write, so entries 6 and 7 may have been
     # acknowledged.
     machine = bootstrapped_storage().reopen()
     assert machine.recovered.hard_state.commit == 5
     log = forced(machine, bump_revision=0)
-    assert log.hard_state == HardState(term=3, vote=ME, commit=9 + BUMP_ENTRIES)
+    assert log.hard_state == HardState(TERM, vote=ME, commit=9 + BUMP_ENTRIES)
     assert [item.index for item in log.entries] == list(range(1, 10 + BUMP_ENTRIES))
     assert log.entries[5:7] == (entry(6, 2), entry(7, 2))
     machine.reopen()
@@ -457,7 +467,7 @@ def test_force_new_cluster_commits_a_removal_that_lacked_a_quorum():
     assert machine.recovered.hard_state.commit == 8
     assert final_member_ids(machine) == [ME]
     log = forced(machine, bump_revision=0)
-    assert log.hard_state == HardState(term=3, vote=ME, commit=9 + BUMP_ENTRIES)
+    assert log.hard_state == HardState(TERM, vote=ME, commit=9 + BUMP_ENTRIES)
     assert log.entries[:-BUMP_ENTRIES] == machine.recovered.entries
     machine.reopen()
     assert machine.recovered.hard_state == log.hard_state
