@@ -8,13 +8,12 @@ time. This clock instead reads the monotonic time, and moves only its own timers
 step of the wall clock.
 
 A step forward makes the reactor fire those timers early, before they can be moved. A
-lock is then given up too soon, which is safe.
+lock is then given up too soon, or a request times out, which is safe.
 """
 
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 from functools import cache
 from typing import Final
@@ -34,6 +33,12 @@ def with_steady_clock(reactor: Reactor) -> Reactor:
     if isinstance(reactor, ReactorBase) and not has_monotonic_clock(reactor):
         return _shared_steady_reactor(reactor)
     return reactor
+
+
+def release_steady_clock(reactor: Reactor) -> None:
+    """End the thread of a result of :func:`with_steady_clock`, if it has no timers."""
+    if isinstance(reactor, SteadyReactor):
+        reactor.wake_watcher()
 
 
 @cache
@@ -57,6 +62,7 @@ class SteadyReactor:
         self._followed_seconds = 0.0  # the sum of the steps that the timers have made
         self._timers: WeakSet[DelayedCall] = WeakSet()
         self._watcher: threading.Thread | None = None
+        self._wakeup = threading.Event()
         self._lock = threading.Lock()  # for the timers and the watcher
 
     def __getattr__(self, name: str) -> object:
@@ -80,6 +86,10 @@ class SteadyReactor:
             self._timers.add(timer)
             self._start_watcher()
         return timer
+
+    def wake_watcher(self) -> None:
+        """Make the thread check at once whether it is still needed."""
+        self._wakeup.set()
 
     def _measure_step(self) -> float:
         """Return how far the wall clock has jumped since the timers were moved."""
@@ -107,7 +117,8 @@ class SteadyReactor:
     def _watch(self) -> None:
         # After a step back, no timer of the reactor fires, so only a thread can notice.
         while self._reactor.running and self._keep_watching():
-            time.sleep(_POLL_SECONDS)
+            self._wakeup.wait(_POLL_SECONDS)
+            self._wakeup.clear()
             if self._measure_step():
                 self._reactor.callFromThread(self._follow_step)
 

@@ -31,6 +31,7 @@ from kvd.base.process.host import Embedded, Process
 from kvd.base.process.key_files import read_before_dropping_privileges
 from kvd.base.process.logs import log_startup_banner
 from kvd.base.process.stalls import StallWatchdog
+from kvd.base.process.steady_clock import release_steady_clock, with_steady_clock
 from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.base.reactor import Reactor
 from kvd.base.services import FunctionService, ServiceStack
@@ -85,8 +86,11 @@ class PortService(MultiService):
         super().__init__()
         # Copy it as a plain value, which can be changed without loading it again.
         self.config = config = Config(**attrs.asdict(config, recurse=False))
-        self.reactor = reactor
         self._process = process or Embedded()
+        if isinstance(self._process, Embedded):
+            # Only a process of its own may switch the reactor to a monotonic clock.
+            reactor = with_steady_clock(reactor)
+        self.reactor = reactor
         self._listeners: Sequence[ListenerGroup] = ()
         self._has_served = False
         self._start_error = ""
@@ -332,6 +336,7 @@ class PortService(MultiService):
         await self._own_services.stop()
         for listeners in self._listeners:  # Some are bound before any service starts.
             await listeners.close()
+        release_steady_clock(self.reactor)
         Service.stopService(self)
         self._process.stopped()
         self._log.info("stopped")

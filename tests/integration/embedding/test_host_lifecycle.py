@@ -181,3 +181,23 @@ def test_start_that_fails_or_is_stopped_at_any_stage_leaves_nothing(tmp_path, ro
     assert done.returncode == 0, done.stdout
     stages = [line for line in done.stdout.splitlines() if "planted" not in line]
     assert ", ".join(stages) == SERVICES[role]
+
+
+def test_members_timers_run_after_the_clock_is_set_back(tmp_path):
+    code = """
+import time
+async def main(reactor):
+    wall = [0]
+    reactor.seconds = lambda: time.time() + wall[0]
+    member.startService()
+    await member.serving
+    client = v3_client(member)
+    lease = await client.call("lease/grant", {"TTL": 1})
+    await client.call("kv/put", {"key": "YQ==", "lease": lease["ID"]})
+    wall[0] = -3600
+    while await client.get("a"):  # Only the member's timers can expire the lease.
+        await task.deferLater(reactor, 0.05)
+    await member.stopService()
+task.react(main)
+"""
+    assert run_host(tmp_path, "react", code).returncode == 0
