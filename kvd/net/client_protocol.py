@@ -25,6 +25,9 @@ EXPIRING_CLIENT_LABEL: Final = "client-certificate"
 CERTIFICATE_WARN_DAYS: Final = 30.0
 """No certificate is due for renewal while it has more days left than this."""
 
+IDENTIFY_QUERY: Final = "identify=true"
+"""Makes ``/version`` add the header ``X-Etcd-Cluster-Id``, which needs no login."""
+
 EXPLAIN_DENIALS_HEADER: Final = "Grpc-Metadata-Explain-Denials"
 """Makes a member append the user, the key and the missing permission to a denial."""
 

@@ -70,11 +70,22 @@ class Endpoints:
                 f"more than {self._max} endpoints; raise Limits.endpoints_max"
             )
         self._order = list(self._configured)
+        self._cluster_id: int | None = None
 
     @property
     def in_retry_order(self) -> tuple[str, ...]:
         """All endpoints, in the order in which they are tried."""
         return tuple(self._order)
+
+    def record_cluster_id(self, endpoint: str, cluster_id: int | None) -> None:
+        """Follow the ID of the configured endpoints, which a restore changes."""
+        if cluster_id is not None and endpoint in self._configured:
+            self._cluster_id = cluster_id
+
+    def required_cluster_id(self, endpoint: str) -> int | None:
+        """Return the ID that an endpoint must have, if it is a discovered one."""
+        is_discovered = endpoint not in self._configured and endpoint in self._order
+        return self._cluster_id if is_discovered else None
 
     def mark_responsive(self, endpoint: str) -> None:
         """Move an endpoint that responded to the front of the list."""

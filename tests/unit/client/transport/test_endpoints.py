@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock
 
-from kvd.client import Limits, v3
+from kvd.client import Limits, NoResponse, v3
 from kvd.client.transport.endpoints import Endpoints, normalize_endpoint
 from kvd.client.v2 import Client
 from tests.unit.client.cluster import A, B, C, event, result
@@ -155,3 +155,39 @@ def test_loopback_urls_are_discovered_only_through_a_local_member(
         ["http://localhost:1", "http://localhost:2", "http://b:1"]
     )
     assert endpoints.in_retry_order == (configured, *discovered)
+
+
+def discover_b(cluster):
+    client = cluster.client(A, auth=("root", "secret"))
+    client.sync()
+    cluster.last.reply_with(200, members(B), Etcd_Cluster_Id="1")
+    return client
+
+
+def test_discovered_endpoints_must_follow_a_restore_at_the_configured_one(cluster):
+    client = discover_b(cluster)
+    client.get("/k")
+    cluster.last.reply_with(200, event("get"), Etcd_Cluster_Id="2")
+    pending = client.set("/k", "1")
+    cluster.last.refuse()
+    cluster.last.reply_with(200, {}, Etcd_Cluster_Id="2")
+    cluster.last.reply_with(200, event("set"))
+    assert result(pending).endpoint == B
+
+
+@pytest.mark.parametrize(
+    "responses",
+    [
+        [(200, {}), (404, {}), (200, b'{"header":{"cluster_id":"2"}}')],
+        [(503, {})],
+    ],
+    ids=["another etcd", "unavailable"],
+)
+def test_unconfirmed_endpoint_gets_neither_a_write_nor_a_password(cluster, responses):
+    pending = discover_b(cluster).set("/k", "1")
+    cluster.last.refuse()
+    for status, document in responses:
+        assert "Authorization" not in cluster.last.headers
+        cluster.last.reply_with(status, document)
+    with pytest.raises(NoResponse, match=B):
+        result(pending)
