@@ -272,7 +272,7 @@ async function* watch(target, cursor, context) {
   while (cursor.after < start) yield* replayOne(openWatch, cursor, start, toUpdate);
   yield { isLive: true };
   for await (const event of stream.lines()) {
-    // As in etcd, a stream reports the removal of its own key twice.
+    // A member that lags behind streams changes that the page already has.
     if (event.node.modifiedIndex <= cursor.after) continue;
     yield toUpdate(event);
     cursor.after = event.node.modifiedIndex;
