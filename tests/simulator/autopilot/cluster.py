@@ -54,6 +54,10 @@ class Volume(SimulatedDisk):
         file.sync()
         self.sync_directory("/")
 
+    def __getstate__(self):
+        """Leave a pending job out of a copy, since it refers to the whole member."""
+        return vars(self) | {"job": None}
+
     def _decode(self, path, decode):
         with suppress(FileNotFoundError, ValueError):
             return decode(self.read(path, 0, 4096))

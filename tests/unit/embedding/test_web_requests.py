@@ -58,7 +58,8 @@ def put(request):
     def put(host, target):
         member.web = Site(host(kvd), reactor=Clock())
         channel, client = member.connect()
-        channel.dataReceived(_request("", "PUT", f"{target}?value=%2F"))
+        separator = "&" if "?" in target else "?"
+        channel.dataReceived(_request("", "PUT", f"{target}{separator}value=%2F"))
         member.port.settle()
         if relays:
             relay = relays.pop()
@@ -105,4 +106,4 @@ def test_path_that_the_host_has_rewritten_is_not_served_as_it_was_sent(put):
 
 
 def test_slashes_in_the_query_do_not_move_the_mount_point(put):
-    assert put(SegmentGuard, "/kvd/v2/keys/open/a?note=/b/c&") == 201
+    assert put(SegmentGuard, "/kvd/v2/keys/open/a?note=/b/c") == 201
