@@ -7,6 +7,7 @@ import json
 import pytest
 
 from kvd.errors import KvdError, RequestError, UnavailableReason
+from kvd.raft.messages import RaftRole
 from kvd.store.v2.commands import Command, Op, decode_command, encode_command
 from tests.support.stepped_node import OWN
 
@@ -229,6 +230,14 @@ def test_sole_voter_serves_a_linearizable_read_at_once(make_port, query):
     port = make_port(members=(OWN,))
     port.request("PUT", "/v2/keys/a", "value=1")
     assert b'"value":"1"' in send(port, f"GET /v2/keys/a{query}").output
+
+
+def test_sole_voter_that_does_not_lead_serves_no_read_at_once(make_port):
+    """After a restart, it has yet to commit the writes that it has acknowledged."""
+    port = make_port(members=(OWN,))
+    port.request("PUT", "/v2/keys/a", "value=1")
+    port.member.raft.role = RaftRole.FOLLOWER
+    assert send(port, "GET /v2/keys/a").output == b""
 
 
 def test_sole_voter_applies_its_committed_entries_before_a_read(make_port):
