@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.link import Link
-from tests.integration.cluster.test_partitions import Cluster
+from tests.integration.cluster.lan_cluster import Cluster
 from tests.integration.conftest import require
 from tests.support.lan import HOSTS, Lan
 from tests.support.namespaces import namespaces_possible
