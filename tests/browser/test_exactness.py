@@ -40,7 +40,7 @@ def edit(visit, member):
     return edit
 
 
-def test_copied_commands_address_this_member(visit, member, tmp_path):
+def test_copied_commands_address_this_member(visit, member, tmp_path, monkeypatch):
     put(member, "/copied/key", "of v2")
     put_v3(member, {"copied/key": "of v3"})
     opened = visit(member.url)

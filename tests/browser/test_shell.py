@@ -96,7 +96,7 @@ def test_each_healthy_member_has_a_filled_dot(visit, members):
 
 def test_v3_screens_suggest_kvctl_commands(visit, members):
     opened = visit(members[0].url, "#/v3/web/title")
-    expect(opened.page.locator("main")).to_contain_text("/ get web/title")
+    expect(opened.page.locator("main")).to_contain_text("--api 3 get web/title")
     expect(opened.go("#/events?root=v3").locator("main")).to_contain_text(
-        f"kvctl --endpoints {members[0].url}/ watch"
+        f"kvctl --endpoints {members[0].url}/ --api 3 watch"
     )

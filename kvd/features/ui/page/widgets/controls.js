@@ -61,9 +61,9 @@ export function quoteWord(text) {
 export const shellQuote = (text) =>
   (text.startsWith("-") ? "-- " : "") + quoteWord(text);
 
-/** The start of a kvctl command for a key space of this cluster. */
+/** The start of a kvctl command for this cluster. It overrides `KVCTL_API`. */
 export const kvctl = (root) =>
-  `kvctl --endpoints ${quoteWord(CLIENT_URL)}${root === "v2" ? " --api 2" : ""}`;
+  `kvctl --endpoints ${quoteWord(CLIENT_URL)} --api ${root === "v2" ? 2 : 3}`;
 
 /** Return whether a command can name a path. A shell would cut it at its first NUL. */
 export const isQuotable = (path) => !path.includes("\0");
