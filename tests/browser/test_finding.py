@@ -67,11 +67,12 @@ def test_typed_v2_filter_matches_part_of_a_name(visit, member):
     expect(page.locator(".act + *")).to_have_text(["/elsewhere/needle"])
 
 
-def test_lease_is_found_by_its_padded_id_even_after_back(visit, member):
-    put_leased(member, "leased/wanted", 0xABC)
-    put_leased(member, "leased/other", 0xDEF)
+@pytest.mark.parametrize("lease", [0xABC, -0xABC])
+def test_lease_is_found_by_its_padded_id_even_after_back(visit, member, lease):
+    put_leased(member, "leased/wanted", lease)
+    put_leased(member, "leased/other", lease + 1)
     page = visit(member.url, "#/leases").page
-    page.get_by_role("searchbox").fill(f"{0xABC:016x}")
+    page.get_by_role("searchbox").fill(f"{lease:016x}")
     page.get_by_role("link", name="leased/wanted").click()
     expect(page.locator("main#keys")).to_be_visible()
     page.go_back()

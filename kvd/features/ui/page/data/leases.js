@@ -27,6 +27,12 @@ const GROUP_PREFIX = /^(?:read-|slot-([1-9]\d{0,18})-)/;
 /** Convert a lease's decimal ID to the hexadecimal one that users know. */
 export const leaseId = (lease) => BigInt(lease).toString(16);
 
+/** Spell the result of `leaseId` as kvctl does, with zeros after the sign. */
+const paddedId = (id) =>
+  id.startsWith("-")
+    ? `-${id.slice(1).padStart(ID_DIGITS - 1, "0")}`
+    : id.padStart(ID_DIGITS, "0");
+
 /** Return the source of a lease's `{ttl, granted, readAt}`. The TTLs are in seconds. */
 export const leaseTimesSource = (lease) => ({
   key: ["lease", lease],
@@ -207,9 +213,8 @@ function findLeases(keys, listedLeases, match) {
     pathsByLease.get(lease).push(path);
   }
   const isMatch = (text) => text.includes(match);
-  // kvctl pads an ID with zeros.
   const isIdMatch = (id) =>
-    id.padStart(ID_DIGITS, "0").includes(match.trim().toLowerCase());
+    [id, paddedId(id)].some((text) => text.includes(match.trim().toLowerCase()));
   const leases = [...pathsByLease]
     .map(([lease, allPaths]) => {
       const id = leaseId(lease);
