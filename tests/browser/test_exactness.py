@@ -51,6 +51,7 @@ def test_copied_commands_address_this_member(visit, member, tmp_path, monkeypatc
     ):
         command = shown_command(opened.go(keys_link(api, path)), part)
         assert member.url in command
+        monkeypatch.setenv("KVCTL_API", "2" if api == "v3" else "3")
         assert output in run_command(command, tmp_path)
 
 
@@ -109,6 +110,28 @@ def test_v2_directory_that_has_grown_is_not_deleted(member, edit):
     panel.page.unroute("**/v2/export/**")  # releases the request
     expect(panel.get_by_role("button", name="Delete anyway")).to_be_visible()
     assert member.fetch("/v2/keys/grown/new")[0] == 200
+
+
+@pytest.mark.parametrize("is_noticed", [True, False])
+def test_key_that_replaces_a_v2_directory_is_not_deleted(member, edit, is_noticed):
+    path = f"/replaced{is_noticed}"
+    write(member, "PUT", f"/v2/keys{path}?dir=true")
+    panel = edit(f"#/keys{path}")
+    click(panel, "Delete")
+    expect(panel).to_contain_text("0 keys.")
+    panel.get_by_label("to confirm").fill(path[1:])
+    if not is_noticed:
+        panel.page.route("**/v2/**", lambda _: None)
+        with panel.page.expect_request("**/v2/**"):
+            click(panel, "Delete")
+    delete(member, path)
+    put(member, path, "new")
+    panel.page.unroute("**/v2/**")  # releases the requests
+    expect(panel.get_by_role("alert")).to_contain_text("Another client modified this")
+    expect(panel.locator("form")).to_contain_text(f"Deletes {path}.")
+    assert member.fetch(f"/v2/keys{path}")[0] == 200
+    click(panel, "Delete anyway")
+    expect(panel.page).to_have_url(re.compile("#/keys/$"))
 
 
 def test_user_who_cannot_list_hidden_keys_confirms_them_separately(visit, make_members):

@@ -93,26 +93,35 @@ async function putV3(write) {
   }
 }
 
+const isEmpty = ({ keys, directories }) => keys + directories === 0;
+
+/** Return whether a v2 directory has outgrown its `shown` contents, or become a key. */
+async function hasChanged(path, shown) {
+  const now = await countContents(path, CONTEXT);
+  if (now.keys > shown.keys || now.directories > shown.directories) return true;
+  if (!isEmpty(now)) return false;
+  // The request that deletes a directory would also delete a key at its path.
+  return (await stores.v2.readEntry(path, {}, CONTEXT)).kind === "key";
+}
+
 async function checkContents(path, shown) {
-  const now = await countContents(path, CONTEXT).catch((error) => {
+  const isChanged = await hasChanged(path, shown).catch((error) => {
     throw new ApiError(
       error.status,
       "not-sent",
       `Nothing was deleted. ${error.message}`,
     );
   });
-  if (now.keys > shown.keys || now.directories > shown.directories) {
-    throw new ApiError(412, "conflict", "The directory has grown.");
-  }
+  if (isChanged) throw new ApiError(412, "conflict", "The directory has changed.");
 }
 
 async function deleteV2({ kind, path, contents, modified }, isForced) {
   if (kind !== "directory") {
     return writeV2("DELETE", path, { prevIndex: isForced ? null : modified });
   }
-  const isEmpty = contents && contents.keys + contents.directories === 0;
-  if (contents && !isEmpty && !isForced) await checkContents(path, contents);
-  return writeV2("DELETE", path, { dir: true, recursive: isForced || !isEmpty });
+  if (contents && !isForced) await checkContents(path, contents);
+  const recursive = isForced || !contents || !isEmpty(contents);
+  return writeV2("DELETE", path, { dir: true, recursive });
 }
 
 function deleteV3({ kind, path, index, modified }, isForced) {

@@ -33,9 +33,9 @@ function describeScope(entry, contents) {
   return ` and its contents: ${describeContents(entry)}.`;
 }
 
-function describeWrite({ state, message }) {
+function describeWrite({ state, message }, isForced) {
   if (state === "unknown") return `${OUTCOME_UNKNOWN} ${message}`;
-  if (message || state !== "conflict") return message;
+  if (message || !isForced) return message;
   return "Another client modified this. Cancel to see the change, or delete it anyway.";
 }
 
@@ -45,11 +45,14 @@ function describeWrite({ state, message }) {
  */
 const confirmationOf = ({ path }) => typeableName(nameOf(path) || path);
 
-/** Return the Entry that the user agrees to delete. */
-function useTarget(entry, isForced) {
+/** Return the `target` that the user agrees to delete, and whether that `isForced`. */
+function useTarget(entry, write) {
   const [opened] = useState(entry);
+  const isReplaced = isV2Directory(opened) && entry.kind === "key";
+  // A new condition would fail again on a path that changes all the time.
+  const isForced = write.state === "conflict" || isReplaced;
   // A deletion without a condition must show what the path has now.
-  return isForced || isV2Directory(entry) ? entry : opened;
+  return { target: isForced || isV2Directory(entry) ? entry : opened, isForced };
 }
 
 const Confirmation = ({ expected, onChange }) => html`
@@ -81,9 +84,7 @@ export function DeleteForm({ entry, query, canEdit, onClose }) {
   const [write, run] = useWrite(({ state, parent }) => {
     if (state === "applied") navigate(link.keys(root, parent));
   });
-  // A new condition would fail again on a path that changes all the time.
-  const isForced = write.state === "conflict";
-  const target = useTarget(entry, isForced);
+  const { target, isForced } = useTarget(entry, write);
   const isDeleting = write.state === "pending" || write.state === "applied";
   const contents = useQuery(isV2Directory(target) && contentsSource(path));
   if (entry.kind === "missing" && !isDeleting) {
@@ -120,7 +121,7 @@ export function DeleteForm({ entry, query, canEdit, onClose }) {
       </p>
       ${isDirectory && confirmation}
       <p class="problem" role="alert">
-        ${describeWrite(write)} ${!canEdit && EDITING_ENDED}
+        ${describeWrite(write, isForced)} ${!canEdit && EDITING_ENDED}
       </p>
       <p class="tools" aria-live="polite">
         ${isConfirmed && deleteButton}
