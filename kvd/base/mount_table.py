@@ -38,7 +38,9 @@ def read_mounts(path: str) -> dict[Path, Mount]:
     for number, parent, device, root, point, *rest in _read_fields(path):
         kind = os.fsdecode(rest[rest.index(b"-") + 1])
         is_durable = kind not in _VOLATILE_TYPES
-        mounts[number] = Mount(_to_path(point), device, _to_path(root), is_durable)
+        mounts[number] = Mount(
+            decode_path(point), device, decode_path(root), is_durable
+        )
         parents[number] = parent
     return {
         mount.point: mount
@@ -51,7 +53,7 @@ def read_mounts(path: str) -> dict[Path, Mount]:
 def read_fstab(path: str) -> set[Path]:
     """Return the mount points of the durable file systems in an ``fstab`` file."""
     return {
-        _to_path(fields[1])
+        decode_path(fields[1])
         for fields in _read_fields(path)
         if len(fields) > 2
         and not fields[0].startswith(b"#")
@@ -76,6 +78,6 @@ def _read_fields(path: str) -> Iterator[list[bytes]]:
     return (line.split() for line in lines)
 
 
-def _to_path(field: bytes) -> Path:
+def decode_path(field: bytes) -> Path:
     """Decode a path in which octal escapes stand for spaces and backslashes."""
     return Path(os.fsdecode(_ESCAPE.sub(lambda it: bytes([int(it[1], 8)]), field)))

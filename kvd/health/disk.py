@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from kvd.base.fsync import fdatasync
+from kvd.base.mount_table import decode_path
 from kvd.health.findings import Finding, Level, finding_factories_for_topic
 from kvd.health.formatting import join_names
 from kvd.health.observations import Observation, format_bytes
@@ -23,8 +23,6 @@ SLOW_SECONDS: Final = 0.010  # etcd's recommended p99 fsync latency
 BAD_SECONDS: Final = 0.100
 LOW_SPACE_BYTES: Final = 256 << 20
 _FSYNC: Final = "etcd_disk_wal_fsync_duration_seconds_bucket"
-# The kernel escapes only spaces, tabs, line feeds and backslashes in a mount point.
-_OCTAL_ESCAPE: Final = re.compile(r"\\([0-7]{3})")
 _MEMORY: Final = frozenset({"tmpfs", "ramfs"})
 _NETWORK: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs"})
 
@@ -105,7 +103,7 @@ def file_system_type(directory: str, mounts: str) -> str:
         fields = line.split(" ")
         if len(fields) < 3:
             continue
-        mount_point = _OCTAL_ESCAPE.sub(lambda it: chr(int(it[1], 8)), fields[1])
+        mount_point = str(decode_path(os.fsencode(fields[1])))
         inside = directory == mount_point or directory.startswith(
             mount_point.rstrip("/") + "/"
         )

@@ -46,7 +46,6 @@ WORST = {
         option("a", "%"),
         *(b"a://" + option(unit, "%") for unit in ("a", "a.", "/%41")),
     ],
-    "kvd.health.disk._OCTAL_ESCAPE": [option("\\00", "!")],
     "kvd.frontend.v3.gateway.json_body._DECIMAL": [fill("1"), fill("1", "x", "1.")],
     "kvd.net.client_protocol._DENIAL_REASON": [
         fill(": the v2 user "),
