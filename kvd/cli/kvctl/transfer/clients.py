@@ -16,7 +16,7 @@ from kvd.base.reactor import Reactor
 from kvd.cli.kvctl.connection.library import client_options
 from kvd.cli.kvctl.connection.tls import TlsFiles
 from kvd.cli.kvctl.errors import CommandError
-from kvd.client import ClientError, Limits, RequestRejected
+from kvd.client import ClientError, Limits, OutcomeUnknown, RequestRejected
 from kvd.client.retries import is_no_response_error
 from kvd.client.v2 import Client, Unauthorized
 from kvd.client.v3 import Client as V3Client
@@ -73,11 +73,25 @@ class ClusterClients:
             arguments.
         :raises ClientError: if the error is permanent.
         """
-        send = partial(request, *args, **kwargs)
+        return await self._retry(partial(request, *args, **kwargs), self._should_retry)
+
+    async def send_once(
+        self, request: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Like :meth:`send`, but never repeat a write that may have been applied."""
+
+        def retry_if(error: ClientError) -> bool:
+            return not isinstance(error, OutcomeUnknown) and self._should_retry(error)
+
+        return await self._retry(partial(request, *args, **kwargs), retry_if)
+
+    async def _retry(
+        self, send: Callable[[], Awaitable[T]], retry_if: Callable[[ClientError], bool]
+    ) -> T:
         deadline = self.v3.clock.seconds() + self.retry_seconds
         try:
             return await self.v3.retries.until_response(
-                send, retry_if=self._should_retry, deadline_seconds=deadline
+                send, retry_if=retry_if, deadline_seconds=deadline
             )
         except ClientError as error:
             self.last_error = error

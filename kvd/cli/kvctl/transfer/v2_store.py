@@ -306,7 +306,8 @@ class V2Store:
         """Overwrite an existing key. An existing directory keeps its contents."""
         client = self._clients.v2
         to_dir = client.update_dir if self.is_directory(existing) else client.set_dir
-        await self._send_record(record, client.set, to_dir)
+        # A repetition could undo what another client has written in the meantime.
+        await self._send_record(record, client.set, to_dir, once=True)
 
     async def has_value(self, record: Record) -> bool:
         """
@@ -363,16 +364,22 @@ class V2Store:
                 await self._delete_key(record.key)
 
     async def _send_record(
-        self, record: Record, to_key: _Write, to_dir: _Write | None = None
+        self,
+        record: Record,
+        to_key: _Write,
+        to_dir: _Write | None = None,
+        *,
+        once: bool = False,
     ) -> None:
         """Write a record with a client method. ``to_dir`` defaults to ``set_dir``."""
+        send = self._clients.send_once if once else self._clients.send
         # Use a TTL of at least 1 second, because 0 would mean no expiry.
         ttl = None if record.ttl is None else max(1, record.ttl)
         if record.key.endswith(b"/"):
             to_dir = to_dir or self._clients.v2.set_dir
-            await self._clients.send(to_dir, record.key, ttl=ttl)
+            await send(to_dir, record.key, ttl=ttl)
         else:
-            await self._clients.send(to_key, record.key, record.value, ttl=ttl)
+            await send(to_key, record.key, record.value, ttl=ttl)
 
     async def _delete_key(self, key: Text) -> None:
         with suppress(KeyNotFound):

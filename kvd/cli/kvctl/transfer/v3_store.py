@@ -320,7 +320,12 @@ class V3Store:
 
     async def replace(self, record: Record, _existing: Record) -> None:
         """Overwrite an existing key."""
-        await self.write((record,))
+        put = Put(record.key, record.value or b"", lease=record.lease)
+        # A repetition could undo what another client has written in the meantime.
+        await self._write_with_leases(
+            (record,),
+            lambda _: self._clients.send_once(self._clients.v3.txn, then=[put]),
+        )
 
     async def import_records(self, records: tuple[Record, ...]) -> None:
         """

@@ -193,6 +193,23 @@ def test_lost_response_is_retried(transfers):
     assert outcome(transfers, v2_record("/a", b"1")) == "unchanged"
 
 
+@pytest.mark.parametrize("api", ["2", "3"])
+def test_overwrite_is_not_resent_after_a_lost_response(transfers, api):
+    """A second attempt could undo what another client has written since the first."""
+    transfers.put("/p/a", "old")
+    transfers.put_v3({"/p/a": "old"})
+    overwrite = 3 if api == "2" else 2  # It follows the attempt to create the key.
+    transfers.on_request = lambda _: (
+        len(transfers.sent) == overwrite and transfers.member.lose_next_response()
+    )
+    line = f"--api {api} import - --overwrite"
+    file = export_file(v2_record("/p/a", b"new"), api=api)
+    result = transfers.run(line, file)
+    assert (result.status, len(transfers.sent)) == (4, overwrite)
+    assert "run the command again to resume" in result.err
+    assert transfers.run(line, file).out.startswith("1 unchanged")
+
+
 def test_conflict_stops_the_import(transfers):
     transfers.put("/p/b", "other")
     result = transfers.run("import - --jobs 1", FILE)
