@@ -117,16 +117,13 @@ def generate(
             make = partial(certificate, f"kvd {name}", hosts=wanted, usage=usage)
             replace = is_due(name) or len(wanted) > len(before)
             files.load_or_create(name, make, replace=replace)
-        # An entry of the existing list comes last, so that it keeps its date.
-        entries = [*files.record(_REVOKED, withdrawn), *files.read_revocations()]
-        by_serial = {entry.serial_number: entry for entry in entries}
-        files.write(_CRL, revoke(authority, [*by_serial.values()], now=now, days=days))
+        serials = _write_crl(files, authority, withdrawn, now=now, days=days)
         for client in clients:
             name = f"client-{client}"
             if renew and not files.has_certificate(name):
                 warn(f"{name}.pem did not exist, so {client} is a new client")
             replace = (
-                is_due(name) or files.read_certificate(name).serial_number in by_serial
+                is_due(name) or files.read_certificate(name).serial_number in serials
             )
             make = partial(certificate, client, usage=CLIENT)
             current = files.load_or_create(name, make, replace=replace)
@@ -134,6 +131,22 @@ def generate(
         for warning in _find_warnings(files, clients, now, renew=renew):
             warn(warning)
     return sorted(files.written, key=_CRL.__eq__)
+
+
+def _write_crl(
+    files: _CertificateDirectory,
+    authority: CertificateWithKey,
+    withdrawn: list[x509.Certificate],
+    *,
+    now: datetime,
+    days: float,
+) -> set[int]:
+    """Add certificates to the CRL, and return all of its serial numbers."""
+    # An entry of the existing list comes last, so that it keeps its date.
+    entries = [*files.record(_REVOKED, withdrawn), *files.read_revocations()]
+    by_serial = {entry.serial_number: entry for entry in entries}
+    files.write(_CRL, revoke(authority, [*by_serial.values()], now=now, days=days))
+    return set(by_serial)
 
 
 def _check_arguments(hosts: Sequence[str], clients: Sequence[str], days: float) -> None:
