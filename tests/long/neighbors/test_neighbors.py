@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import multiprocessing
+import re
 import threading
 import time
 from collections import Counter
@@ -180,8 +181,9 @@ def _iterations(members: list[Server]) -> Counter[float]:
     return sum(map(iteration_counts, pages), Counter())
 
 
-def _terms(members: list[Server]) -> set[str]:
-    return {member.fetch("/v2/keys/")[1]["X-Raft-Term"] for member in members}
+def _terms(members: list[Server]) -> set[bytes]:
+    pages = [member.fetch("/metrics")[2] for member in members]
+    return {re.search(rb"\nkvd_raft_term (\S+)", page)[1] for page in pages}
 
 
 @contextmanager
