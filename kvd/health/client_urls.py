@@ -3,14 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from functools import lru_cache
-from typing import Final
 
 from kvd.health.member import Member
-from kvd.net.endpoint import is_remote_loopback, parse_endpoint
-
-# Other loopback addresses, such as 127.0.0.2, can each have a member of their own.
-_LOCALHOST_ALIASES: Final = frozenset({"127.0.0.1", "::1", "0.0.0.0", "::"})  # noqa: S104 -- only compared
+from kvd.net.endpoint import is_among, is_remote_loopback
 
 
 def is_shared(url: str, members: Iterable[Member]) -> bool:
@@ -20,11 +15,6 @@ def is_shared(url: str, members: Iterable[Member]) -> bool:
     Examples are the URL of a load balancer, and ``127.0.0.1`` on separate machines.
     """
     return sum(is_among(url, member.client_urls) for member in members) > 1
-
-
-def is_among(url: str, urls: Iterable[str]) -> bool:
-    """Return whether a URL is one of ``urls``, in any spelling."""
-    return _address(url) in map(_address, urls)
 
 
 def own_urls(member: Member, members: Collection[Member]) -> tuple[str, ...]:
@@ -44,16 +34,3 @@ def urls_to_check(
         url for url in member.client_urls if not is_remote_loopback(url, configured)
     )
     return own_urls(member._replace(client_urls=usable), members) or usable
-
-
-@lru_cache(maxsize=1024)
-def _address(url: str) -> str:
-    """Return a text that is the same for different spellings of a URL."""
-    try:
-        endpoint = parse_endpoint(url)
-    except ValueError:
-        return url
-    host = endpoint.server_name.lower()
-    if host in _LOCALHOST_ALIASES:
-        host = "localhost"
-    return endpoint.socket_path or f"{host}:{endpoint.port}{endpoint.prefix}"

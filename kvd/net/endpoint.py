@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 from urllib.parse import quote
@@ -25,6 +26,8 @@ _URL_PATTERN: Final = re.compile(
 _LOOPBACK_HOST: Final = re.compile(r"localhost|127(?:\.[0-9]{1,8}){1,3}|0(?:\.0){0,3}")
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443, "unix": 80, "unixs": 443}
 _API_PATHS: Final = ("/v2", "/v2/keys", "/v3")
+# Other loopback addresses, such as 127.0.0.2, can each have a member of their own.
+_LOCALHOST_ALIASES: Final = frozenset({"127.0.0.1", "::1", "0.0.0.0", "::"})  # noqa: S104 -- only compared
 
 
 class Endpoint(NamedTuple):
@@ -177,3 +180,21 @@ def parse_endpoint(text: str, *, has_tls: bool = False) -> Endpoint:
         return endpoint._replace(host=endpoint.host.encode("idna").decode("ascii"))
     except UnicodeError:
         raise invalid from None
+
+
+def is_among(url: str, urls: Iterable[str]) -> bool:
+    """Return whether a URL is one of ``urls``, in any spelling."""
+    return _address(url) in map(_address, urls)
+
+
+@lru_cache(maxsize=1024)
+def _address(url: str) -> str:
+    """Return a text that is the same for different spellings of a URL."""
+    try:
+        endpoint = parse_endpoint(url)
+    except ValueError:
+        return url
+    host = endpoint.server_name.lower()
+    if host in _LOCALHOST_ALIASES:
+        host = "localhost"
+    return endpoint.socket_path or f"{host}:{endpoint.port}{endpoint.prefix}"

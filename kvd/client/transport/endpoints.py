@@ -7,8 +7,13 @@ from contextlib import suppress
 from typing import Final
 
 from kvd.client.limits import Limits
-from kvd.health.client_urls import is_among
-from kvd.net.endpoint import CLIENT_PORT, is_loopback_url, may_discover, parse_endpoint
+from kvd.net.endpoint import (
+    CLIENT_PORT,
+    is_among,
+    is_loopback_url,
+    may_discover,
+    parse_endpoint,
+)
 
 LOCAL_ENDPOINT: Final = f"127.0.0.1:{CLIENT_PORT}"
 """The default endpoint. It has no scheme, so that TLS settings select HTTPS."""

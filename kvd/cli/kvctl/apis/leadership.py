@@ -15,10 +15,10 @@ from typing import Final
 from kvd.cli.kvctl.apis.gateway import BlockingGatewayClient
 from kvd.cli.kvctl.apis.members import MembershipClient
 from kvd.cli.kvctl.errors import AllEndpointsFailed, CommandError, ErrorResponse
-from kvd.health.client_urls import is_among, own_urls
+from kvd.health.client_urls import own_urls
 from kvd.health.member import Member
 from kvd.net.client_protocol import ErrorKind
-from kvd.net.endpoint import may_discover, parse_endpoint
+from kvd.net.endpoint import is_among, may_discover, parse_endpoint
 
 TRIES_PER_MEMBER: Final = 10
 """A balancer that picks members at random misses the leader in under 1 of 20,000."""

@@ -24,11 +24,12 @@ from kvd.cli.kvctl.errors import (
     TlsFailed,
 )
 from kvd.cli.kvctl.jobs import JobPool
-from kvd.health.client_urls import is_among, own_urls, urls_to_check
+from kvd.health.client_urls import own_urls, urls_to_check
 from kvd.health.histories import has_other_history
 from kvd.health.member import Member
 from kvd.health.observations import NOTHING, Metrics, Observation
 from kvd.health.survey import Survey, judge
+from kvd.net.endpoint import is_among
 from kvd.net.retry_rules import Verdict
 
 HEALTH_STATUSES: Final = frozenset({200, 503})

@@ -27,9 +27,8 @@ from kvd.cli.kvctl.errors import (
     V2Disabled,
     plain_message,
 )
-from kvd.health.client_urls import is_among
 from kvd.net.client_protocol import ErrorKind, error_kinds
-from kvd.net.endpoint import Endpoint, may_discover, parse_endpoint
+from kvd.net.endpoint import Endpoint, is_among, may_discover, parse_endpoint
 from kvd.net.retry_rules import Verdict, backoff_seconds, classify_response
 
 ENDPOINTS_MAX: Final = 1024
