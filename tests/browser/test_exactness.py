@@ -170,6 +170,18 @@ def test_key_expires_with_its_directory(member, edit):
     expect(changes).to_have_count(2)
 
 
+def test_listing_and_review_show_the_ttl_of_a_directory_above(member, edit):
+    write(member, "PUT", f"/v2/keys/outer?dir=true&ttl={LONG_TTL}")
+    put(member, "/outer/inner/key", "1", ttl=10 * LONG_TTL)
+    panel = edit("#/keys/outer/inner")
+    expect(panel.get_by_role("row", name="key")).to_contain_text("9 hours")
+    click(panel, "New key")
+    panel.get_by_label("Path").fill("/outer/missing/new")
+    click(panel, "Review")
+    expect(panel.locator(".edit")).to_contain_text("Expires with /outer in 9 hours")
+    expect(panel).not_to_contain_text("TTL: none")
+
+
 def test_deletion_of_an_open_v2_key_is_listed_once(member, edit):
     put(member, "/once", "first")
     panel = edit("#/keys/once")

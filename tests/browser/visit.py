@@ -26,6 +26,9 @@ V3_READS = re.compile(
     r"/v3/(kv/range|watch|lease/(leases|timetolive)|auth/authenticate)$"
 )
 
+# The UI looks for v2 paths that need not exist, such as the parents of a new key.
+MISSING_V2_PATH = r"status of 404 .*/v2/keys/.*\?quorum=false\)$"
+
 SET_TAB_HIDDEN = """(hidden) => {
     Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
     document.dispatchEvent(new Event("visibilitychange"));
@@ -47,7 +50,7 @@ class Visit:
     def __init__(self, context: BrowserContext, url: str) -> None:
         self.url = url
         self.may_write = False
-        self.expected: list[str] = []
+        self.expected = [MISSING_V2_PATH]
         self.requests: list[Request] = []
         self.console_errors: list[str] = []
         context.on("request", self.requests.append)

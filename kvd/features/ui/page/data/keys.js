@@ -5,7 +5,7 @@ import { clamp } from "../lib/format.js";
 import { ancestorsOf, nameContains, withSlash } from "../lib/paths.js";
 import { useQueries, useQuery } from "./query.js";
 import { storeIndex } from "./session.js";
-import { countContents, v2 } from "./v2.js";
+import { countContents, mayReadV2, v2 } from "./v2.js";
 import {
   countKeys,
   keyRange,
@@ -91,7 +91,8 @@ export const entrySource = (root, path, { quorum = false, lastChange } = {}) => 
  * Return the Entry whose TTL ends an Entry first: itself, or a v2 directory above it.
  *
  * That is null if it never expires, and undefined if some directory is unknown. The
- * tree loads the same directories, so this costs no further download.
+ * tree loads the same directories, so this costs no further download. A listed child,
+ * or a key that is about to be written, can stand in for the Entry.
  */
 export function useExpiringEntry(entry) {
   const { read } = useQueries();
@@ -99,13 +100,12 @@ export function useExpiringEntry(entry) {
   if (entry.root === "v3") return entry.lease ? entry : null;
   // The top directory cannot expire.
   const paths = ancestorsOf("v2", entry.path)?.slice(1);
-  const above = paths?.map((path) => read(entrySource("v2", path)).data) ?? [undefined];
+  const readDirectory = (path) => mayReadV2(path) && read(entrySource("v2", path)).data;
+  const above = paths?.map(readDirectory) ?? [undefined];
   const [first] = [entry, ...above]
     .filter((candidate) => candidate?.countdown)
     .sort((a, b) => secondsLeft(a.countdown) - secondsLeft(b.countdown));
-  return (
-    first ?? (above.every((directory) => directory?.isReadable) ? null : undefined)
-  );
+  return first ?? (above.every(Boolean) ? null : undefined);
 }
 
 /** Return the source of `countContents` for a v2 directory. */

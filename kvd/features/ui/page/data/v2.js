@@ -64,6 +64,9 @@ function permittedSpelling(path, { recursive = false } = {}) {
   );
 }
 
+/** Return whether the user may read a path. */
+export const mayReadV2 = (path) => Boolean(permittedSpelling(path));
+
 /** Return `{node, index}`, without a node if the path does not exist. */
 async function readNode(path, { api, ...params }, context) {
   try {

@@ -1,6 +1,6 @@
 // The key editor: a form, a review of the change, and what became of saving it.
 
-import { entrySource } from "../../data/keys.js";
+import { entrySource, useExpiringEntry } from "../../data/keys.js";
 import { useQuery } from "../../data/query.js";
 import { perUser, session, storeIndex } from "../../data/session.js";
 import { isResultOf, saveKey, useWrite } from "../../data/writes.js";
@@ -12,6 +12,7 @@ import { html, useLayoutEffect, useMemo, useRef, useState } from "../../lib/prea
 import { Button } from "../../widgets/controls.js";
 import { Name } from "../../widgets/name.js";
 import { ExactDiff } from "../../widgets/value.js";
+import { Expiry } from "./about.js";
 import { placeId } from "./tree-model.js";
 
 /**
@@ -263,8 +264,19 @@ function DraftChange({ draft }) {
     ${breaksJson && html`<p class="problem" role="alert">${BREAKS_JSON}</p>`}`;
 }
 
-function Review({ draft, canEdit, isSaving, onSave, onBack }) {
-  const ttl = Number(draft.ttl) ? format.duration(Number(draft.ttl)) : "none";
+/** The TTL that a draft sets, and the v2 directory that expires sooner, if any. */
+function DraftTtl({ root, draft }) {
+  const ttl = Number(draft.ttl);
+  const countdown = ttl ? { ttl, readAt: Date.now() } : undefined;
+  const written = { root, path: draft.path, countdown };
+  const expiring = useExpiringEntry(written);
+  const own = ttl ? `TTL: ${format.duration(ttl)}.` : expiring === null && "TTL: none.";
+  const inherited = html`<${Expiry} entry=${written} expiring=${expiring} />`;
+  return html`<p>${own} ${expiring !== written && inherited}</p>`;
+}
+
+function Review({ root, draft, canEdit, isSaving, onSave, onBack }) {
+  const setsTtl = draft.ttl !== "" || !draft.base;
   const saveButton = html`
     <${Button} disabled=${isSaving} onClick=${onSave}>
       ${isSaving ? "Saving…" : "Save"}
@@ -278,7 +290,7 @@ function Review({ draft, canEdit, isSaving, onSave, onBack }) {
     <div class="edit">
       ${!draft.base && creation}
       ${!draft.isDirectory && html`<${DraftChange} draft=${draft} />`}
-      ${(draft.ttl !== "" || !draft.base) && html`<p>TTL: ${ttl}.</p>`}
+      ${setsTtl && html`<${DraftTtl} root=${root} draft=${draft} />`}
       ${!canEdit && html`<p class="problem">${EDITING_ENDED}</p>`}
       <p class="tools" aria-live="polite">
         ${(canEdit || isSaving) && saveButton}
@@ -417,6 +429,7 @@ export function Editor({ entry, canEdit, onClose }) {
   if (step.name === "review" && !notice) {
     return html`
       <${Review}
+        root=${entry.root}
         draft=${draft}
         canEdit=${canEdit}
         isSaving=${isSaving}

@@ -5,6 +5,7 @@ import {
   keepCurrent,
   readListing,
   useChildDetails,
+  useExpiringEntry,
 } from "../../data/keys.js";
 import { useQueries, useQuery } from "../../data/query.js";
 import { format } from "../../lib/format.js";
@@ -43,6 +44,12 @@ export function Preview({ child, details: { data, error } }) {
   return data.size ? (data.preview ?? "binary") : null;
 }
 
+/** The time until a child expires, by itself or with a directory above it. */
+export function ChildTtl({ child }) {
+  const expiring = useExpiringEntry(child);
+  return html`<${Ttl} lease=${expiring?.lease} countdown=${expiring?.countdown} />`;
+}
+
 function EntryRow({ child, prefix, position }) {
   const details = useChildDetails(child);
   return html`
@@ -56,9 +63,7 @@ function EntryRow({ child, prefix, position }) {
         <${Preview} child=${child} details=${details} />
       </span>
       <span role="cell" class="num">${format.bytes(details.data?.size)}</span>
-      <span role="cell" class="num">
-        <${Ttl} lease=${child.lease} countdown=${child.countdown} />
-      </span>
+      <span role="cell" class="num"><${ChildTtl} child=${child} /></span>
     </div>`;
 }
 

@@ -8,9 +8,9 @@ import { html, useLayoutEffect, useState } from "../../lib/preact.js";
 import { Icon } from "../../widgets/controls.js";
 import { keyHandler, useShortcuts } from "../../widgets/keyboard.js";
 import { Name } from "../../widgets/name.js";
-import { Pending, PendingRows, Ttl } from "../../widgets/status.js";
+import { Pending, PendingRows } from "../../widgets/status.js";
 import { useVirtualList } from "../../widgets/virtual-list.js";
-import { Preview } from "./entries.js";
+import { ChildTtl, Preview } from "./entries.js";
 import { isSamePlace, placeId } from "./tree-model.js";
 
 const ROW_PX = 25; // --row in the style sheet
@@ -39,9 +39,7 @@ function KeyCells({ child }) {
     <span class="leaf" />
     <span class="name"><${Name} text=${child.name || "/"} /></span>
     <span class="peek"><${Preview} child=${child} details=${details} /></span>
-    <span class="end ttl">
-      <${Ttl} lease=${child.lease} countdown=${child.countdown} />
-    </span>`;
+    <span class="end ttl"><${ChildTtl} child=${child} /></span>`;
 }
 
 function Row({ id, row, isSelected, isActive, setOpen }) {
