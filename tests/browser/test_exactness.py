@@ -205,7 +205,7 @@ def test_v2_directory_can_be_created(member, edit, button, path, ttl):
     expect(panel.get_by_role("alert")).to_contain_text("The TTL can be at most")
     panel.get_by_label("TTL").fill(ttl)
     click(panel, "Review", "Save")
-    expect(panel).to_contain_text("This directory is empty")
+    expect(panel).to_contain_text("has no visible keys")
     expect(panel).to_be_focused()
     node = json.loads(member.fetch(f"/v2/keys{path}")[2])["node"]
     assert (node["dir"], "ttl" in node) == (True, bool(ttl))

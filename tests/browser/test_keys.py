@@ -47,12 +47,16 @@ def open_key(visit, member):
 def test_empty_cluster_shows_instructions_for_creating_the_first_key(
     visit, make_members
 ):
-    (empty,) = make_members(1)
+    (empty,) = make_members(1, ui="edit")
     page = visit(empty.url).page
     expect(page.locator("main#keys")).to_contain_text("No keys yet")
     expect(page.locator("main#keys")).to_contain_text("put /hello world")
     page.goto(f"{empty.url}/ui/#/keys/")
     expect(page.locator("main#keys")).to_contain_text(f"curl -X PUT {empty.url}/v2")
+    expect(page.get_by_role("heading", name="No visible keys")).to_be_visible()
+    expect(page.locator("main#keys")).to_contain_text("Or enable editing")
+    allow_changes(page)
+    expect(page.locator("main#keys")).to_contain_text("Or click New key.")
 
 
 @pytest.mark.parametrize(("empty", "other"), [("#/v3/", "v2"), ("#/keys/", "v3")])
@@ -62,7 +66,7 @@ def test_empty_store_points_to_the_other_api_once_that_has_keys(
     (member,) = make_members(1)
     page = visit(member.url, empty).page
     pointer = page.get_by_role("link", name=f"Show the {other} keys")
-    expect(page.locator("main#keys")).to_contain_text("No keys yet")
+    expect(page.locator("main#keys")).to_contain_text("Create a key with")
     expect(page.locator(".freshness")).to_have_text("Live")
     expect(pointer).to_have_count(0)
     set_key(member, other, "/first", "hello")
@@ -189,7 +193,7 @@ def test_deleted_key_shows_not_found_and_keeps_its_history(member, open_key):
     expect(shown).to_contain_text("delete")
     expect(shown).to_contain_text("last words")
     shown.get_by_role("link", name="/gone", exact=True).click()
-    expect(shown).to_contain_text("This directory is empty")
+    expect(shown).to_contain_text("has no visible keys")
 
 
 def test_binary_value_can_be_downloaded(member, open_key, tmp_path):

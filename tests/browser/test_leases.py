@@ -140,3 +140,5 @@ def test_restricted_user_sees_only_the_locks_that_it_may_read(visit, member):
     expect(page.get_by_role("region", name="Locks")).to_contain_text("host-2")
     expect(page.get_by_role("region", name="Leases")).to_contain_text("9 hours")
     expect(page.locator("#leases")).not_to_contain_text("private")
+    page.get_by_role("searchbox").fill("private")
+    expect(page.get_by_text("None that you may read.")).to_have_count(2)

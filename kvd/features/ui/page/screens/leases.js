@@ -2,6 +2,7 @@
 
 import { leaseTimesSource, lockSource, useLeases } from "../data/leases.js";
 import { useQueries, useQuery } from "../data/query.js";
+import { session } from "../data/session.js";
 import { format } from "../lib/format.js";
 import { link, updateLink } from "../lib/paths.js";
 import { html, useLayoutEffect, useState } from "../lib/preact.js";
@@ -20,6 +21,9 @@ const KeyLink = ({ path, text = path }) =>
 
 const More = ({ count }) =>
   count > 0 && html`<div class="dim">and ${format.number(count)} more</div>`;
+
+const NoRows = () =>
+  html`<p class="dim">${session.me.is_root ? "None." : "None that you may read."}</p>`;
 
 function Contender({ path, id, group, limit, preview }) {
   const role = limit === Infinity ? "reader" : `limit ${format.number(limit)}`;
@@ -57,7 +61,7 @@ function LockTable({ locks }) {
     // The user may be able to read a contender's key, but not the whole queue.
     .filter(({ query }) => query.error?.code !== "forbidden")
     .map(lockRow);
-  if (!rows.length) return html`<p class="dim">None.</p>`;
+  if (!rows.length) return html`<${NoRows} />`;
   return html`
     <${Table} label="Locks" headings=${LOCK_HEADINGS} textColumns=${3} rows=${rows} />
     <${More} count=${locks.length - ROWS_MAX} />`;
@@ -80,7 +84,7 @@ const leaseRow = ({ lease, id, paths, keyCount }) => [
 ];
 
 function LeaseTable({ leases }) {
-  if (!leases.length) return html`<p class="dim">None.</p>`;
+  if (!leases.length) return html`<${NoRows} />`;
   const rows = leases.slice(0, ROWS_MAX).map(leaseRow);
   return html`
     <${Table} label="Leases" headings=${LEASE_HEADINGS} textColumns=${2} rows=${rows} />

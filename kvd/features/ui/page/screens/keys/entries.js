@@ -29,6 +29,7 @@ const HIDDEN_KEYS_HINT =
   "Hidden keys (names that start with _) are not listed. " +
   "Enter the full path to open one.";
 const EDITING_HINTS = {
+  editing: "Or click New key.",
   edit: "Or enable editing in the top bar, and click New key.",
   view: "To create and edit keys here, start the member with --ui edit.",
 };
@@ -102,7 +103,7 @@ function EntryTable({ items, isComplete, prefix }) {
 function NoEntries({ root, match }) {
   const text = match
     ? `No names contain “${nameText(match)}”.`
-    : "This directory is empty.";
+    : "This directory has no visible keys.";
   return html`<p class="dim empty">${text} ${root === "v2" && HIDDEN_KEYS_HINT}</p>`;
 }
 
@@ -134,7 +135,9 @@ function OtherStoreHint({ root, me }) {
 }
 
 /** How to create the first key, and a link to the other key space if that has keys. */
-export function EmptyStore({ root, me }) {
+export function EmptyStore({ root, me, canEdit }) {
+  const seesAllKeys = root === "v3" && me.is_root;
+  const editingHint = EDITING_HINTS[canEdit ? "editing" : me.ui];
   const command =
     root === "v3"
       ? `${kvctl(root)} put /hello world`
@@ -142,9 +145,10 @@ export function EmptyStore({ root, me }) {
   return html`
     <div class="empty">
       <${OtherStoreHint} root=${otherRoot(root)} me=${me} />
-      <h2>No keys yet</h2>
-      <p>Create one with this command:</p>
+      <h2>${seesAllKeys ? "No keys yet" : "No visible keys"}</h2>
+      ${root === "v2" && html`<p class="dim">${HIDDEN_KEYS_HINT}</p>`}
+      <p>Create a key with this command:</p>
       <${Command} text=${command} />
-      ${me.may_write && html`<p class="on">${EDITING_HINTS[me.ui]}</p>`}
+      ${me.may_write && html`<p class="on">${editingHint}</p>`}
     </div>`;
 }

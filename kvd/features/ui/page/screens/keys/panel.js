@@ -143,7 +143,7 @@ function NotFound({ entry: { root, path }, me }) {
 function EntryView({ entry, history, directory, me, canEdit, setMode }) {
   const { root, path, kind, count } = entry;
   if (path === topOf(root) && !count) {
-    return html`<${EmptyStore} root=${root} me=${me} />`;
+    return html`<${EmptyStore} root=${root} me=${me} canEdit=${canEdit} />`;
   }
   if (kind === "directory") {
     return html`<${Entries} directory=${directory} openPath=${path} />`;
