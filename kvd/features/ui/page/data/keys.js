@@ -37,6 +37,7 @@ import {
  * @property {number} [count] The children of a v2 directory, or all keys of a v3 one.
  * @property {{ttl: number, readAt: number}} [countdown] The seconds left of a v2 TTL.
  * @property {boolean} [isReadable] False for a v2 directory known only by permissions.
+ *   It has no `count`, because its children need not exist.
  * @property {string} [lease] The decimal ID of a v3 key's lease.
  */
 

@@ -127,7 +127,8 @@ async function readEntry(path, { quorum }, context) {
   const facts = { index, created, modified, countdown, isReadable: Boolean(spelling) };
   if (node.dir) {
     const children = nodes.map(toChild).sort((a, b) => (a.name < b.name ? -1 : 1));
-    return { kind: "directory", ...facts, children, count: children.length };
+    const count = spelling ? children.length : undefined;
+    return { kind: "directory", ...facts, children, count };
   }
   if (mayHaveLostBytes(value)) return { kind: "key", ...facts, lossyText: value };
   return { kind: "key", ...facts, ...decodeValue(binaryOf(value)) };

@@ -87,7 +87,8 @@ const Commands = ({ entry }) => html`
 
 /** The sidebar for an Entry that was read from `member`. It is empty without one. */
 export function About({ entry, expiring, member, onQuorumRead }) {
-  if (!entry || entry.kind === "missing") return html`<aside class="aside" />`;
+  const wasRead = entry && entry.kind !== "missing" && entry.isReadable !== false;
+  if (!wasRead) return html`<aside class="aside" />`;
   return html`
     <${Sidebar} label="Details and commands">
       <section>

@@ -30,6 +30,10 @@ import {
 import { describeContents, EmptyStore, Entries } from "./entries.js";
 import { DeleteForm } from "./remove.js";
 
+const NOT_LISTABLE =
+  "You may not list this directory. " +
+  "The paths below it come from your permissions, and may not exist.";
+
 function Breadcrumbs({ root, path }) {
   const ancestors = ancestorsOf(root, path);
   if (!ancestors) return html`<h1><${Name} text=${path} /></h1>`;
@@ -86,6 +90,7 @@ function Tools({ root, path, text, mode, children }) {
 function Summary({ entry, expiring }) {
   const { kind, root, modified } = entry;
   if (kind === "missing") return null;
+  if (entry.isReadable === false) return html`<p class="note">${NOT_LISTABLE}</p>`;
   const facts =
     kind === "directory"
       ? describeContents(entry)
@@ -142,7 +147,7 @@ function NotFound({ entry: { root, path }, me }) {
 
 function EntryView({ entry, history, directory, me, canEdit, setMode }) {
   const { root, path, kind, count } = entry;
-  if (path === topOf(root) && !count) {
+  if (path === topOf(root) && !count && entry.isReadable !== false) {
     return html`<${EmptyStore} root=${root} me=${me} canEdit=${canEdit} />`;
   }
   if (kind === "directory") {
