@@ -31,6 +31,12 @@ def test_search_finds_every_match_a_directory_and_the_other_api(visit, member):
         expect(page).to_have_url(re.compile(f"#/{fragment}$"))
 
 
+def test_missing_v3_key_links_to_the_v2_key_of_that_name(visit, member):
+    page = visit(member.url, "#/v3//elsewhere/needle").page
+    page.get_by_text("The v2 API has").get_by_role("link").click()
+    expect(page).to_have_url(re.compile("#/keys/elsewhere/needle$"))
+
+
 def test_back_restores_the_filter_and_the_scroll_position(visit, member):
     page = visit(member.url, "#/v3/many/").page
     page.get_by_label("by name").fill("key-0")

@@ -2,7 +2,7 @@
 
 import { binaryOf, previewOf } from "../lib/bytes.js";
 import { clamp } from "../lib/format.js";
-import { ancestorsOf, nameContains, withSlash } from "../lib/paths.js";
+import { ancestorsOf, cleanPath, nameContains, withSlash } from "../lib/paths.js";
 import { useQueries, useQuery } from "./query.js";
 import { storeIndex } from "./session.js";
 import { countContents, mayReadV2, v2 } from "./v2.js";
@@ -241,3 +241,16 @@ export const existenceSource = (text) => ({
     return { path: kvs.length ? path : undefined, index };
   },
 });
+
+/** Return what a missing Entry's path names in `roots`, as `{root, path}` objects. */
+export function useNamesakes({ root, path }, roots) {
+  const v2Path = cleanPath(path);
+  const searchesV2 =
+    root === "v3" && roots.includes("v2") && v2Path !== "/" && mayReadV2(v2Path);
+  const v2Entry = useQuery(searchesV2 && entrySource("v2", v2Path)).data;
+  const v3Path = useQuery(roots.includes("v3") && existenceSource(path)).data?.path;
+  return [
+    v2Entry && v2Entry.kind !== "missing" && { root: "v2", path: v2Path },
+    v3Path && (root === "v2" || v3Path !== path) && { root: "v3", path: v3Path },
+  ].filter(Boolean);
+}

@@ -1,7 +1,6 @@
 // The middle of the Keys screen: the open key or directory, or a form that changes it.
 
-import { existenceSource } from "../../data/keys.js";
-import { useQuery } from "../../data/query.js";
+import { useNamesakes } from "../../data/keys.js";
 import { isCopyable } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
 import {
@@ -133,14 +132,15 @@ const PathLink = ({ label, root, path }) => html`
     </a>
   </p>`;
 
-function NotFound({ entry: { root, path }, me }) {
-  const similar = useQuery(me.roots.includes("v3") && existenceSource(path)).data?.path;
-  const isOther = similar && (root === "v2" || similar !== path);
-  const hint = html`<${PathLink} label="The v3 API has" root="v3" path=${similar} />`;
+function NotFound({ entry, me }) {
+  const { root, path } = entry;
+  const hints = useNamesakes(entry, me.roots).map(
+    (place) => html`<${PathLink} label="The ${place.root} API has" ...${place} />`,
+  );
   return html`
     <div class="empty">
       <h2>Not found</h2>
-      ${isOther && hint}
+      ${hints}
       <${PathLink} label="Parent directory" root=${root} path=${parentOf(root, path)} />
     </div>`;
 }
