@@ -156,6 +156,10 @@ def test_user_who_cannot_list_hidden_keys_confirms_them_separately(visit, make_m
     panel.get_by_label("to confirm").fill("dir")
     click(panel, "Delete", "Delete anyway")
     expect(opened.page).to_have_url(re.compile("#/keys/team$"))
+    click(panel, "New key")
+    panel.get_by_label("Path").fill("/other/key")
+    click(panel, "Review", "Save")
+    expect(panel.get_by_role("alert")).to_have_text(re.compile("^Permission denied"))
 
 
 def test_key_expires_with_its_directory(member, edit):

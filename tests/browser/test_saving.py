@@ -93,6 +93,20 @@ def test_denied_write_is_not_reported_as_unknown(opened, panel):
     )
 
 
+def test_timeout_is_explained_in_plain_words(opened, panel, api):
+    text = "etcdserver: request timed out"
+    bodies = {
+        "v2": {"errorCode": 300, "message": "Raft Internal Error", "cause": text},
+        "v3": {"error": text, "message": text, "code": 14},
+    }
+    opened.expected.append("503")
+    opened.page.route(WRITES, lambda route: route.fulfill(status=503, json=bodies[api]))
+    save(panel, "mine")
+    expect(panel.get_by_role("alert")).to_have_text(
+        f"The change {UNKNOWN}. The cluster did not respond in time."
+    )
+
+
 def test_unconfirmed_creation_and_deletion_report_their_effect(opened, panel):
     opened.page.route(WRITES, apply_and_fail)
     panel.get_by_role("link", name="dir", exact=True).click()

@@ -7,6 +7,16 @@ const SILENCE_MS = 20_000;
 // A browser responds to these challenges with its password dialog.
 const DIALOG_CHALLENGE = /(^|,)\s*(basic|digest|negotiate|ntlm)\b/i;
 
+const DENIED = "Permission denied";
+const TIMED_OUT = "The cluster did not respond in time.";
+// etcd's error texts, and the UI's words for them. The first match applies.
+const REWORDINGS = [
+  [/^The request requires user authentication: Insufficient credentials/, DENIED],
+  [/^etcdserver: permission denied/, DENIED],
+  [/^(Raft Internal Error: )?etcdserver: request timed out.*/, TIMED_OUT],
+  [/^(Raft Internal Error: )?etcdserver: /, "The member reports: "],
+];
+
 /** The headers that make the member send heartbeats on an idle watch. */
 export const HEARTBEATS = { "Kvd-Heartbeat": "true" };
 
@@ -23,7 +33,8 @@ export const HEARTBEATS = { "Kvd-Heartbeat": "true" };
 /** A failed request. `status` is the HTTP status, or 0 if there was no response. */
 export class ApiError extends Error {
   constructor(status, code, message, details = {}) {
-    super(message);
+    const rewording = REWORDINGS.find(([pattern]) => pattern.test(message));
+    super(rewording ? message.replace(...rewording) : message);
     this.status = status;
     this.code = code;
     this.details = details;
@@ -35,7 +46,7 @@ export class ApiError extends Error {
  */
 export function forbidden(path) {
   if (!session.me.user) promptSignIn(`Sign in to read ${path || "v3 keys"}.`);
-  return new ApiError(403, "forbidden", "Permission denied");
+  return new ApiError(403, "forbidden", DENIED);
 }
 
 /** Return the error for a response that came from a site instead of its member. */
