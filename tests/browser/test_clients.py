@@ -16,6 +16,8 @@ def test_clients_screen_lists_the_browsers_own_address_as_a_client(visit, make_m
     page.get_by_label("Sort by").select_option("requests_per_second")
     expect(rows.nth(1)).to_contain_text("address 127.")
     assert not opened.accessibility()
+    page.set_viewport_size({"width": 390, "height": 740})
+    expect(page.locator("[data-name=Written]").first).to_be_in_viewport(ratio=1)
 
 
 def test_quota_warning_leads_to_a_v2_writer_at_another_member(visit, make_members):
