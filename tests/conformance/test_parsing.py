@@ -472,6 +472,9 @@ DISPATCH = (
             *before,
             f"PUT $/k?{condition} dir=true",
             "GET $?recursive=true",
+            deviation="kvd rejects it, while etcd updates the key to an empty value"
+            if "prevExist=true" in condition and state == "a file"
+            else "",
         )
         for condition in conditions()
         for state, before in STATES.items()
