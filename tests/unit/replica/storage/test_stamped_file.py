@@ -10,6 +10,8 @@ from kvd.base.disk import RealDisk
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
 from tests.unit.replica.storage.fakes import DATA_DIR, FakeDisk, StorageFixture
 
+subclasses_the_disk = pytest.mark.source_only("subclasses compiled code")
+
 
 def data_at(path, disk=None):
     return DataDir(disk or RealDisk(), StorageSettings(data_dir=str(path)))
@@ -70,6 +72,7 @@ def test_copy_without_the_stamp_passes_for_the_original(original, tmp_path):
     assert not data_at(moved).is_copy()
 
 
+@subclasses_the_disk
 def test_file_system_without_birth_times_has_no_copies(original, tmp_path):
     class TimelessDisk(RealDisk):
         def birth_time_ns(self, path):
@@ -78,6 +81,7 @@ def test_file_system_without_birth_times_has_no_copies(original, tmp_path):
     assert not data_at(copy(original, tmp_path / "copy"), TimelessDisk()).is_copy()
 
 
+@subclasses_the_disk
 def test_file_system_that_changes_birth_times_at_a_rename_has_no_copies(original):
     class TunnelingDisk(RealDisk):
         def birth_time_ns(self, path):
@@ -88,17 +92,20 @@ def test_file_system_that_changes_birth_times_at_a_rename_has_no_copies(original
     assert not data.is_copy()
 
 
+@subclasses_the_disk
 def test_copy_on_a_full_disk_is_a_copy_only_once(original, tmp_path):
     copied = data_at(copy(original, tmp_path / "copy"), FailingDisk(errno.ENOSPC))
     copied.mark_original()
     assert not copied.is_copy()
 
 
+@subclasses_the_disk
 def test_original_on_a_full_disk_keeps_its_stamp(original, tmp_path):
     data_at(original, FailingDisk(errno.ENOSPC)).mark_original()
     assert data_at(copy(original, tmp_path / "copy")).is_copy()
 
 
+@subclasses_the_disk
 def test_failing_disk_is_reported(original):
     with pytest.raises(OSError, match="Input/output"):
         data_at(original, FailingDisk(errno.EIO)).mark_original()
