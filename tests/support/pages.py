@@ -3,7 +3,8 @@ Parses documentation pages into steps that tests can execute.
 
 The commands of a ``console`` block run one by one in the same shell, and each must
 produce the output shown below it (see ``Line``). A ``code-block`` with a caption is
-saved as a file. Comments before a block give further instructions:
+saved as a file. ``test_pages.py`` runs every page outside ``docs/design`` in this way.
+Comments before a block give further instructions:
 
 ``.. test: servers``
     Run each line in the background, and wait until all members are ready to serve.
@@ -17,8 +18,20 @@ saved as a file. Comments before a block give further instructions:
 ``.. test: file NAME``
     Save the block as a file. The README uses this, because hosting platforms do not
     accept Sphinx's captions.
+``.. test: name NAME``
+    Name the block, so that a test can get it with ``named_block()``.
+``.. test: not-run REASON``
+    No test runs the block.
+
+No block has to follow these comments:
+
+``.. test: member``, ``.. test: cluster``
+    Start the member of ``conf/single.yml``, or the three of ``conf/cluster``.
+``.. test: elsewhere PATH``
+    The test module PATH runs the rest of this chapter instead of ``test_pages.py``.
+    Before the first chapter, this applies to the whole page.
 ``.. test: seen WORD``
-    Wait for the output of the background command that contains WORD. No block follows.
+    Wait for the output of the background command that contains WORD.
 ``.. test: ended WORD``, ``.. test: killed WORD``
     Send Ctrl-C or ``kill -9`` to the background commands that contain WORD, or to all
     of them if WORD is omitted.
@@ -38,100 +51,13 @@ from docutils.parsers.rst import Directive, directives
 
 ROOT = Path(__file__).parent.parent.parent
 
-_LONG = "measures, for minutes"
-# Documented commands that no test runs, each with the reason.
-NOT_TYPED: dict[tuple[str, str], str] = {
-    ("docs/reference/performance.rst", "make soak"): _LONG,
-    (
-        "docs/reference/performance.rst",
-        ".venv/bin/python -m bench soak --minutes 5 --seed 7",
-    ): _LONG,
-    (
-        "docs/operations/cluster-setup.rst",
-        (
-            "kvd --name infra0 --discovery-srv example.com "
-            "--initial-advertise-peer-urls http://infra0.example.com:2380 ..."
-        ),
-    ): "example.com has no such records; test_partitions.py has a name server",
-    (
-        "docs/operations/cluster-setup.rst",
-        (
-            "etcdctl --endpoints http://10.0.0.9:2379 "
-            "put /_etcd/registry/my-cluster-2/_config/size 3"
-        ),
-    ): "uses an example address",
-    (
-        "docs/operations/cluster-setup.rst",
-        (
-            "kvd --discovery-endpoints http://10.0.0.9:2379 "
-            "--discovery-token my-cluster-2 ..."
-        ),
-    ): "uses an example address",
-    (
-        "docs/operations/kubernetes-datastore.rst",
-        "kvctl move --only 3 \\",
-    ): "needs a Kubernetes cluster",
-    (
-        "docs/operations/upgrades.rst",
-        "kvctl cluster-health",
-    ): "after an upgrade by two packages",
-    **{
-        ("docs/operations/installation.rst", command): "as in the Dockerfile, which is"
-        for command in (
-            "make compiled PYTHON=/usr/bin/python3",
-            "/usr/bin/python3 -m venv /opt/kvd",
-            "/opt/kvd/bin/pip install -c constraints.txt build/compiled/wheel/*.whl",
-        )
-    },
-    ("docs/reference/performance.rst", "make bench"): _LONG,
-    (
-        "docs/reference/performance.rst",
-        'make bench ETCD="/usr/bin /opt/etcd-3.5"',
-    ): _LONG,
-    ("docs/reference/performance.rst", "make bench LARGE=yes"): _LONG,
-    **{
-        (
-            "docs/reference/performance.rst",
-            f"make bench BENCHMARK=/opt/etcd/benchmark{flags}",
-        ): _LONG
-        for flags in (
-            "",
-            ' FLAGS="--quick"',
-            ' FLAGS="--only watch --members 1 --rounds 5"',
-        )
-    },
-    (
-        "docs/operations/read-replicas.rst",
-        "kvctl member add --read-replica replica-1 http://replica-1.example.com:2380",
-    ): "uses an example address; test_learners.py runs it with a real one",
-    ("docs/reference/performance.rst", "make bench-check"): _LONG,
-    (
-        "docs/reference/performance.rst",
-        ".venv/bin/python -m bench growth --build build/compiled",
-    ): _LONG,
-    (
-        "docs/reference/performance.rst",
-        ".venv/bin/python -m bench instructions --write",
-    ): _LONG,
-    ("docs/reference/performance.rst", ".venv/bin/python -m bench run --quick"): _LONG,
-    (
-        "docs/reference/performance.rst",
-        '.venv/bin/python -m bench run --only "put, 64|failover" --rounds 5',
-    ): _LONG,
-    (
-        "docs/reference/performance.rst",
-        ".venv/bin/pip install -e '.[chart]'",
-    ): "needs the network",
-    (
-        "docs/reference/performance.rst",
-        ".venv/bin/python -m bench publish",
-    ): "rewrites the manual; tests/bench/test_report.py checks the result",
-    (
-        "docs/reference/performance.rst",
-        ".venv/bin/python -m bench run --subject etcd",
-    ): _LONG,
+_IN_BACKGROUND = ("servers", "runs", "begins", "waits")
+_WITH_ARGUMENT = ("file", "name", "not-run")
+# The members that a page starts without showing it.
+_HIDDEN_SERVERS = {
+    "member": ["kvd --config conf/single.yml"],
+    "cluster": [f"kvd --config conf/cluster/etcd-{n}.yml" for n in (1, 2, 3)],
 }
-
 _COMMAND = re.compile(
     r"(\$ )?(sudo |exec )?(\S*/)?"
     r"(curl|etcdctl|kvctl|kvd (-|backup)|twistd|make|python3?|pip|pytest|trial) ?"
@@ -283,51 +209,105 @@ def code_blocks(document: str | Path) -> list[tuple[str, str, str]]:
     ]
 
 
-def _all_steps(document: str) -> Iterator[Step]:
-    how = "typed"
-    file_name = ""
+@attrs.frozen
+class _Marked:
+    """
+    A code block or a hidden step, with what the ``test`` comments say about it.
+
+    :ivar step: None for a block that is only shown.
+    :ivar elsewhere: the test module that runs the step instead of ``test_pages.py``.
+    """
+
+    step: Step | None
+    block: nodes.literal_block | None = None
+    name: str = ""
+    elsewhere: str = ""
+
+
+def _hidden_step(chapter: str, word: str, argument: str) -> Step | None:
+    if word in _HIDDEN_SERVERS:
+        return Commands(chapter, "servers", tuple(map(Line, _HIDDEN_SERVERS[word])))
+    if word in {"seen", "ended", "killed"}:
+        return ProcessAction(chapter, word, argument)
+    return None
+
+
+def _block_step(
+    chapter: str, block: nodes.literal_block, marks: dict[str, str]
+) -> Step | None:
+    if name := block.get("caption") or marks.get("file"):
+        return File(chapter, name, f"{block.astext()}\n")
+    if block.get("language") != "console":
+        return None
+    how = next((word for word in _IN_BACKGROUND if word in marks), "typed")
+    return Commands(chapter, how, parse_console_block(block.astext()))
+
+
+def _marked(document: str) -> Iterator[_Marked]:
+    """Yield a page's hidden steps and code blocks, except those that are not run."""
+    marks: dict[str, str] = {}
+    other_tests: dict[str, str] = {}
     for chapter, node in _blocks(document):
-        if isinstance(node, nodes.comment):
-            kind, _, rest = node.astext().partition(": ")
-            word, _, argument = rest.partition(" ")
-            if kind != "test":
-                continue
-            if word in {"seen", "ended", "killed"}:
-                yield ProcessAction(chapter, word, argument)
-            elif word == "file":
-                file_name = argument
+        elsewhere = other_tests.get(chapter) or other_tests.get("", "")
+        if isinstance(node, nodes.literal_block):
+            if isinstance(node.parent, nodes.system_message):
+                continue  # a directive that only Sphinx knows
+            if "not-run" not in marks:
+                step = _block_step(chapter, node, marks)
+                yield _Marked(step, node, marks.get("name", ""), elsewhere)
+            marks = {}
+        elif node.astext().startswith("test: "):
+            word, _, argument = node.astext().removeprefix("test: ").partition(" ")
+            if step := _hidden_step(chapter, word, argument):
+                yield _Marked(step, elsewhere=elsewhere)
+            elif word == "elsewhere":
+                other_tests[chapter] = argument
             else:
-                assert word in {"servers", "runs", "begins", "waits"}, (document, rest)
-                how = word
-        elif name := node.get("caption") or file_name:
-            yield File(chapter, name, f"{node.astext()}\n")
-            file_name = ""
-        elif node.get("language") == "console":
-            yield Commands(chapter, how, parse_console_block(node.astext()))
-            how = "typed"
-    assert how == "typed", f"{document}: no block follows {how}"
+                assert word in {*_IN_BACKGROUND, *_WITH_ARGUMENT}, (document, word)
+                assert argument or word in _IN_BACKGROUND, (document, word)
+                marks[word] = argument
+    assert not marks, f"{document}: no block follows {', '.join(marks)}"
 
 
 def steps(document: str, chapter: str = "") -> list[Step]:
     """The steps of a page, or of one chapter of it."""
-    found: list[Step] = []
-    for step in _all_steps(document):
-        if chapter and step.chapter != chapter:
-            continue
-        if isinstance(step, Commands):
-            lines = (
-                line for line in step.lines if (document, line.command) not in NOT_TYPED
-            )
-            step = attrs.evolve(step, lines=tuple(lines))  # noqa: PLW2901
-        found.append(step)
-    return found
+    found = (marked.step for marked in _marked(document) if marked.step)
+    return [step for step in found if chapter in {"", step.chapter}]
+
+
+def own_steps(document: str) -> list[Step]:
+    """The steps of a page that are not left to another test module."""
+    return [
+        marked.step
+        for marked in _marked(document)
+        if marked.step and not marked.elsewhere
+    ]
+
+
+def other_tests(document: str) -> set[str]:
+    """The test modules to which a page leaves some of its blocks."""
+    return {marked.elsewhere for marked in _marked(document) if marked.elsewhere}
+
+
+def named_block(document: str, name: str) -> Commands | File:
+    """
+    The block after ``.. test: name NAME``.
+
+    A block without commands or a caption is returned as a file with that name.
+    """
+    found = [marked for marked in _marked(document) if marked.name == name]
+    assert len(found) == 1, f"{document} has {len(found)} blocks named {name}"
+    step, block = found[0].step, found[0].block
+    assert block is not None
+    assert not isinstance(step, ProcessAction)
+    return step or File("", name, f"{block.astext()}\n")
 
 
 def commands(document: str) -> list[tuple[str, str]]:
-    """Every command of a page, each with its chapter."""
+    """Every command of a page that a test runs, each with its chapter."""
     return [
         (step.chapter, line.command)
-        for step in _all_steps(document)
+        for step in steps(document)
         if isinstance(step, Commands)
         for line in step.lines
     ]
@@ -337,11 +317,9 @@ def stray_commands(document: str) -> list[str]:
     """Return lines that look like commands but are outside ``console`` blocks."""
     return [
         line
-        for _, node in _blocks(document)
-        if isinstance(node, nodes.literal_block)
-        and node.get("language") != "console"
-        and not node.get("caption")
-        for line in node.astext().splitlines()
+        for marked in _marked(document)
+        if marked.block is not None and marked.step is None
+        for line in marked.block.astext().splitlines()
         if _COMMAND.match(line)
     ]
 
@@ -350,10 +328,10 @@ def unused_code_blocks(document: str) -> list[str]:
     """Return the code blocks that are neither commands nor files used by one."""
     words = {word for _, command in commands(document) for word in command.split()}
     return [
-        node.astext()
-        for _, node in _blocks(document)
-        if isinstance(node, nodes.literal_block)
-        and node.get("language") != "console"
-        and not isinstance(node.parent, nodes.system_message)  # a Sphinx directive
-        and node.get("caption") not in words
+        marked.block.astext()
+        for marked in _marked(document)
+        if marked.block is not None
+        and not isinstance(marked.step, Commands)
+        and not marked.name
+        and marked.block.get("caption") not in words
     ]

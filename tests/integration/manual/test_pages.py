@@ -6,6 +6,7 @@ import re
 import shlex
 import signal
 import subprocess
+from pathlib import Path
 
 import attrs
 import pytest
@@ -13,11 +14,13 @@ import pytest
 from tests.integration.conftest import require
 from tests.support.docs_runner import needs_clients
 from tests.support.pages import (
-    NOT_TYPED,
     ROOT,
     Commands,
     Line,
     commands,
+    named_block,
+    other_tests,
+    own_steps,
     parse_console_block,
     steps,
     stray_commands,
@@ -28,52 +31,6 @@ from tests.support.servers import missing_tools
 pytestmark = pytest.mark.slow
 
 DOCS = ROOT / "docs"
-# The (page, chapter) pairs that are run from start to finish. "" means the whole page.
-FOLLOWED = (
-    ("README.rst", ""),
-    ("docs/tutorials/quick-start.rst", ""),
-    ("docs/tutorials/service-discovery.rst", ""),
-    ("docs/tutorials/distributed-locks.rst", ""),
-    ("docs/tutorials/job-queues.rst", ""),
-    ("docs/tutorials/live-configuration.rst", ""),
-    ("docs/tutorials/twisted.rst", ""),
-    ("docs/reference/v2-api.rst", ""),
-    ("docs/reference/v3-api.rst", ""),
-    ("docs/operations/running-a-member.rst", ""),
-    ("docs/operations/cluster-setup.rst", "Starting a new cluster"),
-    ("docs/operations/high-availability.rst", ""),
-    ("docs/operations/multiple-sites.rst", ""),
-    ("docs/operations/upgrades.rst", ""),
-    ("docs/operations/backup.rst", ""),
-    ("docs/operations/access-control.rst", ""),
-    ("docs/operations/tls.rst", ""),
-    ("docs/reference/kvctl.rst", ""),
-    ("docs/operations/monitoring.rst", ""),
-    ("docs/operations/proxy.rst", ""),
-    ("docs/operations/migrating.rst", ""),
-    ("docs/python/embedding.rst", ""),
-    ("docs/python/client.rst", ""),
-    ("docs/python/recipes.rst", "Sharing a lock with Go and etcdctl"),
-)
-# Chapters that other tests run, with additional checks.
-ELSEWHERE = (
-    (
-        "docs/operations/cluster-setup.rst",
-        "Changing the members",
-    ),  # test_membership_docs.py
-    (
-        "docs/operations/cluster-setup.rst",
-        "Moving a member to another host",
-    ),  # test_recovery.py
-    (
-        "docs/operations/disaster-recovery.rst",
-        "",
-    ),  # test_runbook.py and tests/long/fresh
-    ("docs/tutorials/three-machines.rst", ""),  # test_three_machines.py
-    ("docs/operations/load-balancing.rst", ""),  # test_load_balancers.py
-    ("docs/operations/changing-a-cluster.rst", ""),  # tests/long/life
-    ("docs/operations/installation.rst", ""),  # tests/long/fresh
-)
 PAGES = (
     "README.rst",
     *(
@@ -82,6 +39,33 @@ PAGES = (
         if page.parent.name != "design"
     ),
 )
+FOLLOWED = [
+    page
+    for page in PAGES
+    if any(isinstance(step, Commands) for step in own_steps(page))
+]
+
+
+def test_comments_of_a_page_decide_which_blocks_are_run(tmp_path):
+    def block(command):
+        return f".. code-block:: console\n\n   $ {command}"
+
+    parts = [
+        *("Title\n=====", ".. test: member", "One\n---"),
+        *(".. test: not-run takes an hour", block("slow")),
+        *(".. test: name first", block("a")),
+        *("Two\n---", ".. test: elsewhere tests/other.py", block("b")),
+        *("Six\n---", block("c"), "Try::", "   kvctl get d"),
+    ]
+    (tmp_path / "page.rst").write_text("\n\n".join(parts))
+    page = str(tmp_path / "page.rst")
+
+    own = [step.lines[0].command for step in own_steps(page)]
+    assert own == ["kvd --config conf/single.yml", "a", "c"]
+    assert [step.lines for step in steps(page, "Two")] == [(Line("b"),)]
+    assert other_tests(page) == {"tests/other.py"}
+    assert named_block(page, "first").lines == (Line("a"),)
+    assert stray_commands(page) == ["kvctl get d"]
 
 
 def test_backslash_continues_a_command_line_in_a_documented_shell_session():
@@ -143,26 +127,16 @@ def test_shell_state_persists_between_the_commands_of_a_documentation_page(reade
 
 @pytest.mark.parametrize("document", PAGES)
 def test_every_documented_command_is_run_by_a_test(document):
-    typed = {chapter for page, chapter in (*FOLLOWED, *ELSEWHERE) if page == document}
-    missing = [
-        command for chapter, command in commands(document) if not typed & {"", chapter}
-    ]
-    assert [
-        command
-        for command in (*missing, *stray_commands(document))
-        if (document, command) not in NOT_TYPED
-    ] == []
+    assert stray_commands(document) == []
+    for module in other_tests(document):
+        beside = "".join(map(Path.read_text, (ROOT / module).parent.glob("*.py")))
+        assert (ROOT / module).exists()
+        assert Path(document).name in beside
 
 
 @pytest.mark.parametrize("document", [page for page in PAGES if "/tutorials/" in page])
 def test_every_code_block_in_a_tutorial_is_run_by_a_test(document):
     assert unused_code_blocks(document) == []
-
-
-def test_list_of_untested_doc_commands_has_no_stale_entries():
-    for document, command in NOT_TYPED:
-        lines = [each for _, each in commands(document)] + stray_commands(document)
-        assert command in lines
 
 
 def test_make_test_target_runs_linters_type_checks_and_all_test_suites():
@@ -177,12 +151,12 @@ def test_make_test_target_runs_linters_type_checks_and_all_test_suites():
     assert "--fail-under=100" in plan("all-stages", "ALL=yes")
 
 
-@pytest.mark.parametrize(("document", "chapter"), FOLLOWED)
-def test_documented_commands_produce_documented_output(reader, document, chapter):
+@pytest.mark.parametrize("document", FOLLOWED)
+def test_documented_commands_produce_documented_output(reader, document):
     needs_clients()
     if any(command.startswith("nginx") for _, command in commands(document)):
         require(not missing_tools("nginx"), "nginx")
-    reader.follow(steps(document, chapter))
+    reader.follow(own_steps(document))
 
 
 def test_migration_guide_works_with_etcd_3_5(reader, newer_etcd):
