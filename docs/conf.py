@@ -75,11 +75,15 @@ def ignore_external_reference(app, domain, node):
 
 
 def index_error_messages(app, doctree):
-    """Index the messages in the troubleshooting tables, so that a search finds them."""
-    if app.env.docname != "operations/troubleshooting":
-        return
+    """Index the first column of each table of messages, so that a search finds it."""
+    rows = [
+        row
+        for table in doctree.findall(nodes.table)
+        if "messages" in table["classes"]
+        for row in table.findall(nodes.row)
+    ]
     anchors = {}
-    for number, row in enumerate(doctree.findall(nodes.row)):
+    for number, row in enumerate(rows):
         anchor = f"message-{number}"
         row["ids"].append(anchor)
         for literal in row[0].findall(nodes.literal):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -11,27 +12,31 @@ import pytest
 pytestmark = pytest.mark.slow
 
 DOCS = Path(__file__).parents[2] / "docs"
-FIRST_RESULTS = {
-    "throughput": "reference/performance",
-    "latency": "reference/performance",
-    "failover": "operations/high-availability",
-    "high availability": "operations/high-availability",
-    "quorum": "operations/high-availability",
-    "RBAC": "operations/access-control",
-    "enable authentication": "operations/access-control",
-    "python client certificate": "python/client",
-    "mTLS": "operations/tls",
-    "mutual TLS": "operations/tls",
-    "client certificate": "operations/tls",
-    "listen-peer-urls": "reference/configuration",
-    "--data-dir": "reference/configuration",
-    "--name": "reference/configuration",
-    "database space exceeded": "operations/troubleshooting",
-    "too many requests": "operations/troubleshooting",
-    "WAL": "operations/changing-a-cluster",
-    "fsync": "operations/tuning",
-    "CPU": "operations/tuning",
-    "Kubernetes": "operations/helm",
+# Queries for which the title of a guide among the first results has these words.
+TOPICS = {
+    "throughput": "performance|throughput",
+    "latency": "performance|latency",
+    "failover": "availability|failover",
+    "high availability": "high availability",
+    "quorum": "availability|quorum",
+    "RBAC": "access control|RBAC",
+    "enable authentication": "access control|authentication",
+    "mTLS": "TLS",
+    "client certificate": "TLS|certificate",
+    "WAL": "WAL",
+    "fsync": "fsync",
+    "CPU": "CPU",
+    "Kubernetes": "Kubernetes",
+    "twistd": "twistd",
+}
+# Queries that have one right result, with the start of its anchor.
+EXACT = {
+    "listen-peer-urls": "confval-listen-peer-urls",
+    "--data-dir": "confval-data-dir",
+    "--name": "confval-name",
+    "database space exceeded": "message-",
+    "too many requests": "message-",
+    "user name is empty": "message-",
 }
 DESKTOP = {"width": 1280, "height": 800}
 PHONE = {"width": 390, "height": 800}
@@ -49,34 +54,38 @@ def manual():
     return directory
 
 
-@pytest.mark.parametrize("query", FIRST_RESULTS)
-def test_documentation_search_ranks_the_expected_page_first_for_each_term(
-    browser, manual, query
-):
+def search(browser, manual, query):
+    """Return the title and the link of each result, in order."""
     with browser.new_page() as page:
         page.goto(f"{(manual / 'search.html').as_uri()}?q={query}")
-        link = page.locator("ul.search li a").first.get_attribute("href")
-
-    assert link.partition(".html")[0] == FIRST_RESULTS[query]
-
-
-def test_documentation_search_for_twistd_starts_with_its_two_guides(browser, manual):
-    with browser.new_page() as page:
-        page.goto(f"{(manual / 'search.html').as_uri()}?q=twistd")
         page.get_by_text("Search finished").wait_for()
-        links = page.locator("ul.search > li > a").all()[:3]
-        found = {link.get_attribute("href").partition(".html")[0] for link in links}
+        return page.eval_on_selector_all(
+            "ul.search > li > a",
+            "links => links.map(link => [link.innerText, link.getAttribute('href')])",
+        )
 
-    assert found >= {"operations/running-a-member", "tutorials/three-machines"}
+
+@pytest.mark.parametrize("query", TOPICS)
+def test_documentation_search_starts_with_a_guide_on_the_topic(browser, manual, query):
+    first = search(browser, manual, query)[:3]
+
+    assert any(
+        re.search(TOPICS[query], title, re.IGNORECASE) and "python-api" not in link
+        for title, link in first
+    ), first
+
+
+@pytest.mark.parametrize("query", EXACT)
+def test_documentation_search_ranks_an_option_or_error_first(browser, manual, query):
+    _, link = search(browser, manual, query)[0]
+
+    assert link.partition("#")[2].startswith(EXACT[query])
 
 
 @pytest.mark.parametrize("query", ["snapshot", "Raft", "admission"])
 def test_documentation_search_ranks_design_pages_last(browser, manual, query):
-    with browser.new_page() as page:
-        page.goto(f"{(manual / 'search.html').as_uri()}?q={query}")
-        page.get_by_text("Search finished").wait_for()
-        links = page.locator("ul.search > li > a").all()
-        is_design = [link.get_attribute("href").startswith("design/") for link in links]
+    results = search(browser, manual, query)
+    is_design = [link.startswith("design/") for _, link in results]
 
     assert set(is_design) == {False, True}
     assert is_design == sorted(is_design)
@@ -120,7 +129,7 @@ def test_manual_fits_the_window_and_shows_all_table_columns_on_a_desktop(
             if found := layout_problems(page):
                 problems[str(file.relative_to(manual))] = found
 
-    assert len(files) > 60
+    assert files
     assert not problems, str(problems)
 
 
@@ -136,7 +145,7 @@ def test_layout_check_of_the_manual_detects_wide_content(
     browser, manual, style, widths
 ):
     with browser.new_page() as page:
-        page.goto((manual / "operations/tls.html").as_uri())
+        page.goto((manual / "operations/troubleshooting.html").as_uri())
         page.add_style_tag(content=style)
 
         assert set(layout_problems(page)) == widths

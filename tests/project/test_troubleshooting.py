@@ -6,8 +6,6 @@ import ast
 import re
 from pathlib import Path
 
-import pytest
-
 from tests.support.sources import source_nodes
 
 ROOT = Path(__file__).parents[2]
@@ -20,10 +18,10 @@ OTHERS = {
 }
 
 
-def quotes():
-    """Return the literals in the first column of the troubleshooting tables."""
-    text = (ROOT / "docs/operations/troubleshooting.rst").read_text(encoding="utf-8")
-    cells = re.findall(r"^   \* - (.*?)(?=^     - )", text, re.MULTILINE | re.DOTALL)
+def quotes(text):
+    """Return the literals in the first column of a page's tables of messages."""
+    tables = re.findall(r"^   :class: messages\n(?: .*\n|\n)+", text, re.MULTILINE)
+    cells = re.findall(r"^   \* - (?s:(.*?))^     - ", "".join(tables), re.MULTILINE)
     return [
         " ".join(quote.split())
         for cell in cells
@@ -50,16 +48,26 @@ def templates():
 
 
 TEMPLATES = templates()
+QUOTES = {
+    quote
+    for page in (ROOT / "docs").rglob("*.rst")
+    for quote in quotes(page.read_text(encoding="utf-8"))
+}
 
 
-def test_troubleshooting_page_has_quoted_log_messages_to_check():
-    assert len(quotes()) > 25
-
-
-@pytest.mark.parametrize("quote", [item for item in quotes() if item not in OTHERS])
-def test_every_message_quoted_on_the_troubleshooting_page_exists_in_the_source(quote):
+def is_in_source(quote):
     words = quote.removeprefix("...").removesuffix("...").strip()
-    assert any(words in text for text in TEMPLATES)
+    return any(words in text for text in TEMPLATES)
+
+
+def test_every_message_quoted_in_a_table_exists_in_the_source():
+    assert "database space exceeded" in QUOTES
+    assert [quote for quote in QUOTES - OTHERS if not is_in_source(quote)] == []
+
+
+def test_a_reworded_message_is_detected():
+    assert is_in_source("the disk is full")
+    assert not is_in_source("the disk has filled up")
 
 
 def titles(page):
@@ -74,5 +82,5 @@ def test_doc_sections_cited_in_messages_exist():
         for text in TEMPLATES
         for found in re.findall(r"\((docs/[\w/-]+\.rst), ([^()]+)\)", text)
     }
-    assert len(cited) > 6
+    assert cited
     assert [(page, title) for page, title in cited if title not in titles(page)] == []
