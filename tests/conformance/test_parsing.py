@@ -454,6 +454,12 @@ def conditions() -> list[str]:
     return ["&".join(filter(None, item)) for item in combined]
 
 
+def is_update(condition: str) -> bool:
+    """Return whether a PUT with this condition changes only what exists."""
+    fields = set(condition.split("&")) - {"", "prevIndex=0"}
+    return bool(fields) and "prevExist=false" not in fields
+
+
 DISPATCH = (
     [
         row(
@@ -473,7 +479,7 @@ DISPATCH = (
             f"PUT $/k?{condition} dir=true",
             "GET $?recursive=true",
             deviation="kvd rejects it, while etcd updates the key to an empty value"
-            if "prevExist=true" in condition and state == "a file"
+            if is_update(condition) and state == "a file"
             else "",
         )
         for condition in conditions()

@@ -53,9 +53,7 @@ writes = st.builds(
     optional(("dir", either), ("ttl", times), ("noValueOnSuccess", true)),
 ).filter(
     # If this update of a directory hits a key, only etcd erases its value.
-    lambda step: (
-        not all(field in step for field in ("prevExist=true", "dir=true", " value=&"))
-    )
+    lambda step: not all(field in step for field in ("prev", "dir=true", " value=&"))
 )
 plain_writes = st.builds("PUT ${} value={}".format, paths, values)
 directories = st.builds("PUT ${} dir=true".format, paths)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, TypeAlias
 
 from kvd.errors import Cause, ErrorCode, RequestError
-from kvd.store.v2.commands import Command
+from kvd.store.v2.commands import Command, Op
 from kvd.store.v2.events import Event, NodeView
 from kvd.store.v2.expiry import expiration_for_new_node
 from kvd.store.v2.history import HistoryEvent, event_size
@@ -133,6 +133,17 @@ def _insert_node(
     store.expiries.move(path, old_expiration, expiration)
     view = NodeView(path, shown, command.dir, expiration, None, index, index)
     return view, file
+
+
+def would_erase_a_value(store: Store, command: Command) -> bool:
+    """Return whether a command for a directory would update a key to no value."""
+    is_update = command.op is Op.UPDATE or command.op is Op.COMPARE_AND_SWAP
+    if not is_update or command.value or command.refresh:
+        return False
+    try:
+        return not isinstance(store.find(command.path), Directory)
+    except RequestError:
+        return False
 
 
 def update(store: Store, command: Command, time_ns: int) -> MutationResult:

@@ -300,6 +300,7 @@ MISREAD_WRITES = {
     "another field name in the URL": ("PUT val=new", b"", FORM_TYPE),
     "capital letter in the URL": ("PUT Value=new", b"", FORM_TYPE),
     "a directory's TTL": ("PUT prevExist=true", b"dir=true&ttl=5", FORM_TYPE),
+    "a directory's condition": ("PUT prevValue=old", b"dir=true", FORM_TYPE),
     "misspelled refresh": ("PUT Refresh=true&ttl=5", b"", FORM_TYPE),
 }
 

@@ -7,6 +7,7 @@ from operator import attrgetter
 import pytest
 
 from kvd.errors import RequestError
+from kvd.store.membership.feature_level import V2_DIRECTORY_UPDATES
 from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.commands import Op
 from kvd.store.v2.events import Event, NodeView
@@ -498,3 +499,25 @@ def test_emulated_member_and_auth_reads_are_counted_without_advancing_the_index(
 def test_expiry_command_without_a_cutoff_time_expires_nothing(subject):
     subject.set("/k", expiration_ns=FAR)
     assert subject.do(Op.SYNC) == ()
+
+
+@pytest.mark.parametrize("op", [Op.UPDATE, Op.COMPARE_AND_SWAP])
+@pytest.mark.parametrize(("level", "kept"), [(8, ""), (V2_DIRECTORY_UPDATES, "old")])
+def test_update_of_a_directory_erases_a_key_only_in_older_logs(
+    subject, op, level, kept
+):
+    subject.v2.set_feature_level(level)
+    subject.set("/k", "old")
+    result = subject.do(op, "/k", dir=True, prev_value="old")
+    assert isinstance(result, RequestError) == bool(kept)
+    assert subject.get("/k").node.value == kept
+
+
+def test_update_of_a_directory_is_rejected_only_if_it_would_erase_a_value(subject):
+    subject.v2.set_feature_level(V2_DIRECTORY_UPDATES)
+    subject.set("/k", "old")
+    subject.set("/d", dir=True)
+    assert subject.update("/d", dir=True).action == "update"
+    assert subject.update("/k", dir=True, refresh=True).node.value == "old"
+    assert subject.update("/k", "new", dir=True).node.value == "new"
+    assert subject.update("/none", dir=True).code == 100
