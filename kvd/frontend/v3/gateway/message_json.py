@@ -7,9 +7,7 @@ message incrementally.
 
 from __future__ import annotations
 
-from binascii import b2a_base64
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from functools import cache
 from typing import Any, Final, TypeAlias
 
@@ -21,17 +19,22 @@ from kvd.frontend.v3.calls import (
     encoded_size,
     held_bytes,
 )
+from kvd.frontend.v3.gateway.record_json import (
+    RECORD_TAGS,
+    base64_text,
+    leading_fields_size,
+    records_json,
+)
 from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http.json_text import encode, escape_in_chunks, join_into_chunks, quoted
 from kvd.store.protobuf.messages import Message
-from kvd.store.protobuf.wire import read_varint
+from kvd.store.protobuf.wire import WIRE_TYPE_BITS, read_varint
 
-# The number of bytes of a large value that are base64-encoded in one step.
+# The number of bytes of records, or of a large value, that are rendered in one step.
 _BASE64_BYTES: Final = STEP_BYTES // 4 * 3
 # Consecutive fields are parsed together up to this size. A larger field is rendered
 # straight from its encoding, so that a response never holds a copy of a large record.
 _WINDOW_BYTES: Final = 4 << 10
-_LENGTH_DELIMITED: Final = 2  # a protobuf wire type; the schema's only other is varint
 
 # A function that renders one field value as JSON.
 _Write: TypeAlias = Callable[[Any], str]
@@ -83,8 +86,10 @@ class _Renderer:
         self._unread = b""  # data that was read too early, and precedes that part
 
     def _read(self, size: int) -> bytes:
-        parts: list[bytes | memoryview] = [self._unread[:size]]
-        self._unread = self._unread[size:]
+        first, self._unread = self._unread[:size], self._unread[size:]
+        if len(first) == size:
+            return first
+        parts: list[bytes | memoryview] = [first]
         while size := size - len(parts[-1]):
             chunk = self._chunk or memoryview(next(self._chunks))
             parts.append(chunk[:size])
@@ -109,11 +114,17 @@ class _Renderer:
     def _iter_values(
         self, kind: type[Message], size: int
     ) -> Iterator[tuple[object, Iterable[str]]]:
-        """Yield the field descriptor and the JSON of each value in a message."""
+        """
+        Yield the field descriptor and the JSON of each value in a message.
+
+        Consecutive small records count as one value.
+        """
+        record_tag = RECORD_TAGS.get(kind, 0)
+        fields = kind.DESCRIPTOR.fields_by_number
         while size:
             window = self._read(min(size, _WINDOW_BYTES))
-            end = size if size == len(window) else _complete_fields_size(window)
-            if end:
+            end = leading_fields_size(window, record_tag)
+            if end and window[0] != record_tag:
                 self._unread = window[end:] + self._unread
                 size -= end
                 for field, value in kind.FromString(window[:end]).ListFields():
@@ -123,10 +134,19 @@ class _Renderer:
                 continue
             tag, at = read_varint(window, 0)
             length, at = read_varint(window, at)
-            self._unread, window = window[at:] + self._unread, b""
-            size -= at + length
-            field = kind.DESCRIPTOR.fields_by_number[tag >> 3]
-            yield field, self._iter_large_value(field, length)
+            end = end or at + length
+            size -= end
+            field = fields[tag >> WIRE_TYPE_BITS]
+            if tag == record_tag and end <= _BASE64_BYTES:
+                self._unread, window = window + self._unread, b""
+                yield field, self._iter_records(end)
+            else:
+                self._unread, window = window[at:] + self._unread, b""
+                yield field, self._iter_large_value(field, length)
+
+    def _iter_records(self, size: int) -> Iterator[str]:
+        """Read and render records in one step, so that a paused response holds none."""
+        yield records_json(self._read(size), is_dry_run=self._is_dry_run)
 
     # The protobuf library has no type annotation for descriptors.
     def _iter_large_value(self, field: Any, size: int) -> Iterator[str]:  # noqa: ANN401
@@ -142,29 +162,11 @@ class _Renderer:
         yield '"'
 
     def _read_base64(self, size: int) -> str:
-        data = self._read(size)
-        if self._is_dry_run:
-            return "AAAA" * ((size + 2) // 3)
-        return b2a_base64(data, newline=False).decode("ascii")
-
-
-def _complete_fields_size(data: bytes) -> int:
-    """Return the size of the complete fields at the start of a truncated message."""
-    end = 0
-    with suppress(IndexError):
-        while True:
-            tag, at = read_varint(data, end)
-            number, at = read_varint(data, at)
-            if tag & 7 == _LENGTH_DELIMITED:
-                at += number
-            if at > len(data):
-                break
-            end = at
-    return end
+        return base64_text(self._read(size), self._is_dry_run)
 
 
 def _write_bytes(value: bytes) -> str:
-    return f'"{b2a_base64(value, newline=False).decode("ascii")}"'
+    return f'"{base64_text(value, False)}"'
 
 
 def _write_int64(value: int) -> str:
