@@ -20,24 +20,24 @@ class EventScreen:
     :param by: the user who opened the watch, or the guest if none had to log in.
     """
 
-    __slots__ = ("_access", "_by", "_path", "_recursive")
+    __slots__ = ("_access", "_by", "path", "recursive")
 
     def __init__(
         self, access: KeyAccess, by: V2Identity, path: str, recursive: bool
     ) -> None:
         self._access: Final = access
         self._by: Final = by
-        self._path: Final = path
-        self._recursive: Final = recursive
+        self.path: Final = path
+        self.recursive: Final = recursive
 
     def visible_part(self, event: Event) -> Event | None:
         """Return what the user may see of an event, or None if the watch must end."""
         access = self._access
         if access.is_open:
             return event
-        if not access.may_watch(self._by, self._path, recursive=self._recursive):
+        if not access.may_watch(self._by, self.path, recursive=self.recursive):
             return None
-        if self._recursive and event.node.key.startswith(prefix_of(self._path)):
+        if self.recursive and event.node.key.startswith(prefix_of(self.path)):
             return event
         return access.visible_part(self._by, event, is_own=False)
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
 from kvd.base.sorted_map import SortedMap
+from kvd.base.value_class import ValueClass
 from kvd.store.v2.events import Event
 from kvd.store.v2.history import HistoryEvent
 from kvd.store.v2.stats import StoreStats
@@ -27,7 +28,7 @@ ALL_PENDING_MAX = 100_000
 CALLBACKS_MAX = 500
 
 
-class WatchResult(NamedTuple):
+class WatchResult(ValueClass):
     """
     The result of starting a v2 watch.
 
@@ -37,9 +38,14 @@ class WatchResult(NamedTuple):
     :ivar cancel: cancels the watch. It is idempotent.
     """
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, unused
-    event: Event | None
-    cancel: Callable[[], None]
+    __slots__ = ("index", "event", "cancel")
+
+    def __init__(
+        self, index: int, event: Event | None, cancel: Callable[[], None]
+    ) -> None:
+        self.index: Final = index
+        self.event: Final = event
+        self.cancel: Final = cancel
 
 
 class Watcher:

@@ -595,8 +595,6 @@ def test_events_that_occur_before_the_response_headers_are_sent_are_not_lost(
     monkeypatch.setattr("kvd.frontend.v2.watches.BACKLOG_EVENTS_MAX", 5)
     port = make_port()
     opened = port.site._keys._watches.open(
-        "/a",
-        recursive=False,
         stream=True,
         since=0,
         headers=lambda index: b"",
