@@ -24,6 +24,7 @@ from kvd.embedding.mounted import MemberResource
 from kvd.embedding.web_requests import BACKLOG_BYTES_MAX
 from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.net.http.call_queue import CallQueue
+from tests.support.garbage import classes_in_cycles
 from tests.unit.embedding.mounted_helpers import (
     Http2Client,
     MountedMember,
@@ -649,3 +650,21 @@ def test_only_requests_from_the_site_are_limited_before_the_member_has_started()
     own = outer.client(calls=calls).get("/")
     calls.connect(outer.site)
     assert outer.settle(own).node.dir
+
+
+@pytest.mark.parametrize("query", ["", "?wait=true", "?wait=true&stream=true"])
+def test_ended_request_is_freed_without_the_hosts_garbage_collector(query):
+    member = MountedMember()
+    member.put("a", b"1")
+
+    def request_and_leave():
+        channel, transport = member.connect()
+        channel.dataReceived(_request("/kvd", "GET", f"/v2/keys/a{query}"))
+        member.port.settle()
+        assert transport.value().startswith(b"HTTP/1.1 200 OK")
+        transport.unregisterProducer()
+        channel.connectionLost(Failure(ConnectionLost()))
+        member.port.settle()
+
+    ours = {"Call", "WebRequestResponseWriter", "Backpressure"}
+    assert not ours & classes_in_cycles(request_and_leave)
