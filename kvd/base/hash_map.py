@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final, Generic, TypeVar
 
+from kvd.base.untracked import untracked
+
 V = TypeVar("V")
 
 # A prime, so that the keys of a shard differ in the bits that its dict uses.
@@ -24,16 +26,16 @@ class HashMap(Generic[V]):
     Python salts the hash for each process, so clients cannot choose keys that fill one
     shard. The order therefore differs between members, and the map cannot be iterated.
 
-    Values must not be containers, such as tuples. Storing one can move a shard to the
-    garbage collector's youngest generation, which would then scan the whole map.
+    Values must not be containers, such as tuples. The shards are hidden from the
+    garbage collector, and storing a container can make it track one again.
     """
 
     __slots__ = ("_peaks", "_shards", "_size")
 
     def __init__(self) -> None:
-        self._shards: Final[list[dict[bytes, V] | None]] = [None] * _SHARDS
+        self._shards: Final[list[dict[bytes, V] | None]] = untracked([None] * _SHARDS)
         # The most keys that each shard has held since it was built.
-        self._peaks: Final = [0] * _SHARDS
+        self._peaks: Final = untracked([0] * _SHARDS)
         self._size = 0
 
     def __bool__(self) -> bool:
@@ -49,7 +51,7 @@ class HashMap(Generic[V]):
         number = hash(key) % _SHARDS
         shard = self._shards[number]
         if shard is None:
-            shard = self._shards[number] = {}
+            shard = self._shards[number] = untracked({})
         previous = shard.get(key)
         shard[key] = value
         if previous is None:
@@ -69,7 +71,7 @@ class HashMap(Generic[V]):
             self._size -= 1
             if len(shard) * _SHRINK_FACTOR <= self._peaks[number]:
                 # Unlike copy(), this never clones the oversized table.
-                self._shards[number] = {**shard} if shard else None
+                self._shards[number] = untracked({**shard}) if shard else None
                 self._peaks[number] = len(shard)
         return value
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterator
 from itertools import accumulate
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
+
+from kvd.base.untracked import untracked
 
 # Keys may be of any ordered type. The bound is Any, because typing has no protocol for
 # that.
@@ -14,6 +16,8 @@ V = TypeVar("V")
 
 _RUN_MAX = 1024
 _BUCKET_MAX = 4 * _RUN_MAX
+# Stands in for all lists of a new map, since many maps stay empty. Never modified.
+_NO_RUNS: Final[list[Any]] = []
 
 
 class SortedMap(Generic[K, V]):
@@ -27,7 +31,8 @@ class SortedMap(Generic[K, V]):
     An update shifts at most one run and the lists of runs. Unlike a growing dict, the
     map is never rebuilt or copied as a whole.
 
-    For a sorted set, use a ``SortedMap[K, None]``.
+    For a sorted set, use a ``SortedMap[K, None]``. Keys and values must be plain data,
+    because the map is hidden from the garbage collector.
     """
 
     __slots__ = (
@@ -41,9 +46,9 @@ class SortedMap(Generic[K, V]):
     )
 
     def __init__(self) -> None:
-        self._keys: list[list[K]] = []
-        self._values: list[list[V]] = []
-        self._lasts: list[K] = []
+        self._keys: list[list[K]] = _NO_RUNS
+        self._values: list[list[V]] = _NO_RUNS
+        self._lasts: list[K] = _NO_RUNS
         self._size = 0
         # For each sublist of keys, the number of keys in all earlier sublists. It is
         # computed lazily by count(), and is None after any change.
@@ -51,6 +56,7 @@ class SortedMap(Generic[K, V]):
         # Caches where get() last found a key, because put() is often called with the
         # same key next. put() checks that the key is still there.
         self._found_at = self._found_offset = 0
+        untracked(self)
 
     def __len__(self) -> int:
         return self._size
@@ -83,11 +89,7 @@ class SortedMap(Generic[K, V]):
         at = bisect_left(lasts, key) if lasts and key <= lasts[-1] else len(lasts)
         if at == len(lasts):
             if not lasts:
-                # Create the first sublist with list literals, which unlike append()
-                # reserve no spare capacity. Many maps never need a second sublist.
-                self._keys, self._values, self._lasts = [[key]], [[value]], [key]
-                self._size = 1
-                self._before = None
+                self.add_run([key], [value])
                 return
             at -= 1
             keys = self._keys[at]
@@ -110,8 +112,8 @@ class SortedMap(Generic[K, V]):
             # sublists.
             cut = _RUN_MAX if keys[-1] is key else _RUN_MAX // 2
             values = self._values[at]
-            self._keys.insert(at + 1, keys[cut:])
-            self._values.insert(at + 1, values[cut:])
+            self._keys.insert(at + 1, untracked(keys[cut:]))
+            self._values.insert(at + 1, untracked(values[cut:]))
             del keys[cut:]
             del values[cut:]
             lasts.insert(at, keys[-1])
@@ -272,9 +274,16 @@ class SortedMap(Generic[K, V]):
 
     def add_run(self, keys: list[K], values: list[V]) -> None:
         """Append a sorted list of keys that are greater than all existing keys."""
-        self._keys.append(keys)
-        self._values.append(values)
-        self._lasts.append(keys[-1])
+        if self._lasts is _NO_RUNS:
+            # Unlike append(), list literals reserve no spare capacity. Many maps never
+            # need a second sublist.
+            self._keys = untracked([untracked(keys)])
+            self._values = untracked([untracked(values)])
+            self._lasts = untracked([keys[-1]])
+        else:
+            self._keys.append(untracked(keys))
+            self._values.append(untracked(values))
+            self._lasts.append(keys[-1])
         self._size += len(keys)
         self._before = None
 
@@ -327,7 +336,7 @@ class BulkSorter(Generic[K, V]):
     """
 
     def __init__(self) -> None:
-        self._buckets: list[dict[K, V]] = [{}]
+        self._buckets: list[dict[K, V]] = [untracked({})]
         self._starts: list[K] = []  # The lower bound of each bucket but the first.
 
     def put(self, key: K, value: V) -> None:
@@ -337,7 +346,9 @@ class BulkSorter(Generic[K, V]):
         bucket[key] = value
         if len(bucket) == _BUCKET_MAX:
             runs = _sort_into_runs(bucket)
-            self._buckets[at : at + 1] = [{k: bucket[k] for k in run} for run in runs]
+            self._buckets[at : at + 1] = [
+                untracked({k: bucket[k] for k in run}) for run in runs
+            ]
             self._starts[at:at] = [run[0] for run in runs[1:]]
 
     def pop(self, key: K) -> V | None:
@@ -353,7 +364,6 @@ class BulkSorter(Generic[K, V]):
 
 
 def _sort_into_runs(bucket: dict[K, V]) -> list[list[K]]:
-    # Leave space in each run. Otherwise, the next few inserts would split all runs at
-    # once, and the garbage collector would pause to scan the new lists.
+    # Leave space in each run. Otherwise, the next few inserts would split them all.
     keys, size = sorted(bucket), _RUN_MAX * 2 // 3
     return [keys[at : at + size] for at in range(0, len(keys), size)]

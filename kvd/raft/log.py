@@ -17,6 +17,7 @@ from collections.abc import Iterable, Sequence
 from itertools import pairwise, repeat
 from typing import Final
 
+from kvd.base.untracked import untracked
 from kvd.errors import InvariantViolated, invariant
 from kvd.raft.messages import Entry, EntryKind, new_entry
 
@@ -26,6 +27,8 @@ ENTRY_OVERHEAD_BYTES: Final = 24
 """The bytes added to each Raft entry's payload size when checking any size limit."""
 COMPACTED_TERMS_MAX: Final = 1024
 """The most terms of compacted entries that the log remembers."""
+RECENT_ENTRIES: Final = 2048
+"""The log keeps up to twice this many of its newest entries as ``Entry`` objects."""
 
 
 def make_entries(
@@ -40,13 +43,13 @@ def make_entries(
     return list(map(new_entry, zip(indexes, repeat(term), repeat(kind), payloads)))
 
 
-def _entry_term(entry: Entry) -> int:
-    return entry.term
-
-
 class Log:
     """
     The Raft log entries after ``offset``, the last compacted index.
+
+    The log can be as long as the store, so it is kept in columns of plain data, which
+    the garbage collector does not visit. Only the newest entries, which are about to be
+    saved, sent and applied, are also kept as ``Entry`` objects.
 
     :ivar changes: indexes of the membership change entries, in ascending order.
     :ivar wal_offset: the compacted entries after this index may be read from the WAL.
@@ -61,9 +64,12 @@ class Log:
         "_cached_slice",
         "_compacted_terms",
         "_ends",
+        "_kinds",
+        "_payloads",
+        "_recent",
         "_term_starts",
+        "_terms",
         "changes",
-        "entries",
         "last",
         "offset",
         "offset_term",
@@ -82,7 +88,10 @@ class Log:
 
         The snapshot is not durable yet, so no index counts as durable.
         """
-        self.entries: list[Entry] = []
+        self._terms: list[int] = untracked([])
+        self._kinds: list[EntryKind] = untracked([])
+        self._payloads: list[bytes] = untracked([])
+        self._recent: list[Entry] = []  # the entries up to ``last``
         self.changes: list[int] = []
         # The cumulative size of the log up to each entry, for size queries. It is an
         # array because that takes 8 bytes per item, where a list would take 40.
@@ -102,15 +111,20 @@ class Log:
     # -- Queries -----------------------------------------------------------------------
 
     @property
+    def entries(self) -> list[Entry]:
+        """A copy of all entries. Its cost grows with the log; see :meth:`slice`."""
+        return list(self.slice(self.offset + 1, self.last))
+
+    @property
     def last_term(self) -> int:
         """The term of the last entry, or of the snapshot if the log is empty."""
-        return self.entries[-1].term if self.entries else self.offset_term
+        return self._terms[-1] if self._terms else self.offset_term
 
     def term(self, index: int) -> int:
         """Return an entry's term, or ``UNKNOWN_TERM`` if it is compacted or missing."""
         position = index - self.offset - 1
         if position >= 0:
-            return self.entries[position].term if index <= self.last else UNKNOWN_TERM
+            return self._terms[position] if index <= self.last else UNKNOWN_TERM
         return self.offset_term if position == -1 else UNKNOWN_TERM
 
     def remembered_term(self, index: int) -> int:
@@ -128,7 +142,21 @@ class Log:
             return cached
         start = first - self.offset - 1
         invariant(start >= 0, "requested a Raft entry that has been compacted")
-        entries = tuple(self.entries[start : last - self.offset])
+        before_recent = self.last - len(self._recent)
+        if first > before_recent:
+            entries = tuple(
+                self._recent[first - before_recent - 1 : last - before_recent]
+            )
+        else:
+            stop = last - self.offset
+            rows = zip(
+                range(first, last + 1),
+                self._terms[start:stop],
+                self._kinds[start:stop],
+                self._payloads[start:stop],
+                strict=False,
+            )
+            entries = tuple(map(new_entry, rows))
         self._cached_slice = (first, last, entries)
         return entries
 
@@ -200,19 +228,25 @@ class Log:
         """Append entries, which must directly follow the last entry."""
         check_append_is_contiguous(self, entries[0])
         end, change = self.bytes_up_to(self.last), EntryKind.CHANGE
+        recent = self._recent
         for entry in entries:
-            self.entries.append(entry)
+            self._terms.append(entry.term)
+            self._kinds.append(entry.kind)
+            self._payloads.append(entry.data)
+            recent.append(entry)
             end += len(entry.data) + ENTRY_OVERHEAD_BYTES
             self._ends.append(end)
             if entry.kind is change:
                 self.changes.append(entry.index)
         self.last += len(entries)
+        if len(recent) > 2 * RECENT_ENTRIES:
+            del recent[:-RECENT_ENTRIES]
 
     def truncate(self, index: int) -> None:
         """Delete the entry at ``index`` and all later entries."""
         position = index - self.offset - 1
-        del self.entries[position:]
-        del self._ends[position:]
+        self._delete_rows(position, len(self._terms))
+        self._recent.clear()
         while self.changes and self.changes[-1] >= index:
             self.changes.pop()
         self._cached_slice = (0, 0, ())
@@ -230,21 +264,27 @@ class Log:
         )
         count = index - self.offset
         self._remember_terms(count)
-        self.offset_term = self.entries[count - 1].term
+        self.offset_term = self._terms[count - 1]
         self._base = self._ends[count - 1]
         self.offset = index
-        del self.entries[:count]
-        del self._ends[:count]
+        self._delete_rows(0, count)
+        del self._recent[: max(len(self._recent) - len(self._terms), 0)]
         self.changes = [change for change in self.changes if change > index]
         self._cached_slice = (0, 0, ())
+
+    def _delete_rows(self, start: int, stop: int) -> None:
+        del self._terms[start:stop]
+        del self._kinds[start:stop]
+        del self._payloads[start:stop]
+        del self._ends[start:stop]
 
     def _remember_terms(self, count: int) -> None:
         """Record the terms of the first ``count`` entries in memory."""
         terms, starts = self._compacted_terms, self._term_starts
-        while terms[-1] < self.entries[count - 1].term:
-            entry = self.entries[bisect_right(self.entries, terms[-1], key=_entry_term)]
-            terms.append(entry.term)
-            starts.append(entry.index)
+        while terms[-1] < self._terms[count - 1]:
+            position = bisect_right(self._terms, terms[-1])
+            terms.append(self._terms[position])
+            starts.append(self.offset + position + 1)
         del terms[:-COMPACTED_TERMS_MAX]
         del starts[:-COMPACTED_TERMS_MAX]
         self.wal_offset = max(self.wal_offset, starts[0])

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable
-from operator import attrgetter
 from typing import Final, NamedTuple
 
 import attrs
@@ -51,18 +50,17 @@ def committed_history(raft: Raft, applier: Applier) -> History:
     history, applied, log = applier.history, applier.applied_index, raft.log
     if applied < log.offset:
         return history  # A snapshot is being loaded, whose marks are not known yet.
-    position, end = applied - log.offset, raft.commit - log.offset
-    while position < end:
-        entry = log.entries[position]
+    index = applied + 1
+    while index <= raft.commit:
+        (entry,) = log.slice(index, index)
         history = history.with_entry(entry)
         # A mark is the first entry of its term. Only the empty entries that replace
         # lost ones in a salvaged log can precede it.
         if entry.kind is EntryKind.NOOP and not entry.data:
-            position += 1
+            index += 1
         else:
-            position = bisect_right(
-                log.entries, entry.term, position, end, key=attrgetter("term")
-            )
+            rest = range(index, raft.commit + 1)
+            index += bisect_right(rest, entry.term, key=log.term)
     return history.extended_through(raft.commit)
 
 

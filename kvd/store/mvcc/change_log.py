@@ -7,6 +7,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final, TypeAlias
 
+from kvd.base.untracked import untracked
 from kvd.errors import invariant
 from kvd.store.mvcc.records import key_of
 
@@ -29,10 +30,11 @@ class ChangeMap:
     size.
     """
 
-    __slots__ = ("_parts", "_size")
+    __slots__ = ("_full_parts", "_last_part", "_size")
 
     def __init__(self) -> None:
-        self._parts: list[dict[bytes, bytes]] = [{}]
+        self._full_parts: tuple[dict[bytes, bytes], ...] = ()
+        self._last_part: dict[bytes, bytes] = {}
         self._size = 0
 
     def __len__(self) -> int:
@@ -49,11 +51,11 @@ class ChangeMap:
 
     def get(self, key: bytes) -> bytes | None:
         """Return the change to a key, or None if the key was not changed."""
-        for part in self._parts:
+        for part in self._full_parts:
             change = part.get(key)
             if change is not None:
                 return change
-        return None
+        return self._last_part.get(key)
 
     def __getitem__(self, key: bytes) -> bytes:
         change = self.get(key)
@@ -63,34 +65,42 @@ class ChangeMap:
 
     def __setitem__(self, key: bytes, change: bytes) -> None:
         """Record a key's change. The key must not be in the map yet."""
-        part = self._parts[-1]
-        if len(part) == _PART_MAX:
-            part = {}
-            self._parts.append(part)
-        part[key] = change
+        if len(self._last_part) == _PART_MAX:
+            self._full_parts += (untracked(self._last_part),)
+            self._last_part = {}
+        self._last_part[key] = change
         self._size += 1
+
+    def _parts(self) -> tuple[dict[bytes, bytes], ...]:
+        return self._full_parts + (self._last_part,)  # noqa: RUF005 -- builds no list
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over (key, change) pairs. The map must not grow during iteration."""
-        for part in self._parts:
+        for part in self._parts():
             yield from part.items()
 
     def values(self) -> Iterator[bytes]:
         """Iterate over the changes. The map must not grow during iteration."""
-        for part in self._parts:
+        for part in self._parts():
             for change in part.values():  # noqa: UP028 -- native code needs no iterator for this
                 yield change
 
     def copy(self) -> ChangeMap:
         """Copy this map of changes, so that compaction can free the original."""
         other = ChangeMap()
-        other._parts = [part.copy() for part in self._parts]
+        other._full_parts = tuple([part.copy() for part in self._full_parts])
+        other._last_part = self._last_part.copy()
         other._size = self._size
         return other
 
+    def untrack(self) -> None:
+        """Hide this map from the garbage collector, because it becomes history."""
+        untracked(self._last_part)
+        untracked(self)
+
     def total_key_bytes(self) -> int:
         """Return the total length in bytes of the keys that this revision changed."""
-        return sum([sum(map(len, part)) for part in self._parts])
+        return sum([sum(map(len, part)) for part in self._parts()])
 
     def unwrap_if_single(self) -> Changes:
         """
@@ -98,18 +108,19 @@ class ChangeMap:
 
         The change log stores the result, which saves a map per single-key revision.
         """
-        return next(iter(self._parts[0].values())) if self._size == 1 else self
+        return next(iter(self._last_part.values())) if self._size == 1 else self
 
     def free(self, limit: int) -> None:
         """
         Delete up to ``limit`` changes of an obsolete map, to free memory gradually.
         """
-        part = self._parts[-1]
+        part = self._last_part
         for _ in range(min(len(part), limit)):
             part.popitem()
             self._size -= 1
-        if not part and len(self._parts) > 1:
-            self._parts.pop()
+        if not part and self._full_parts:
+            self._last_part = self._full_parts[-1]
+            self._full_parts = self._full_parts[:-1]
 
 
 Changes: TypeAlias = bytes | ChangeMap
@@ -137,7 +148,7 @@ class ChangeLog:
 
     def __init__(self, first: int) -> None:
         self.first = first
-        self._changes: list[Changes] = []
+        self._changes: list[Changes] = untracked([])
         # One flag per revision, set if it created or deleted keys. Counting the keys at
         # a past revision needs to look only at those revisions.
         self._key_set_changed = bytearray()
@@ -160,6 +171,8 @@ class ChangeLog:
         :param key_set_changed: True if the revision created or deleted keys.
         :param history_end: the bytes of history that all revisions so far have created.
         """
+        if isinstance(changes, ChangeMap):
+            changes.untrack()
         self._changes.append(changes)
         self._key_set_changed.append(key_set_changed)
         self._history_ends.append(history_end)

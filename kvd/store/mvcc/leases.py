@@ -7,6 +7,7 @@ from typing import Final
 from zlib import crc32
 
 from kvd.base.sorted_map import SortedMap
+from kvd.base.untracked import untracked
 from kvd.base.value_class import ValueClass
 from kvd.store.protobuf.messages import LeaseCheckpointRequest
 
@@ -48,8 +49,9 @@ class Lease:
     ) -> None:
         self.ttl = ttl
         self.remaining = remaining
-        self.owner: Final = owner
+        self.owner: Final = untracked(owner)
         self.keys: SortedMap[bytes, None] = SortedMap()
+        untracked(self)
 
 
 def lease_checksum(lease_id: int, lease: Lease) -> int:
@@ -81,6 +83,7 @@ class Lessor:
     def grant(self, lease_id: int, lease: Lease) -> None:
         """Add a lease under an unused ID."""
         self.leases[lease_id] = lease
+        untracked(self.leases)
         self.checksum += lease_checksum(lease_id, lease)
         self.granted += 1
         if self.changes is not None:

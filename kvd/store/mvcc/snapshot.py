@@ -35,6 +35,7 @@ from typing import Final
 import attrs
 
 from kvd.base.sorted_map import BulkSorter
+from kvd.base.untracked import untracked
 from kvd.errors import InvariantViolated, StorageError
 from kvd.store.mvcc.accounts import Accounts
 from kvd.store.mvcc.alarms import Alarms
@@ -130,7 +131,7 @@ def encode(state: SnapshotState) -> Iterator[bytes]:
         header.append(_encode_item(_DELETIONS_KIND, store.deletions.encode()))
     # Copy the lease table, because leases may be granted or revoked while the snapshot
     # is encoded. A shallow copy is fast even for many leases.
-    leases = state.leases.copy()
+    leases = untracked(state.leases.copy())
     header += [
         _encode_item(_ALARM_KIND, _ALARM.pack(*alarm)) for alarm in state.alarms.active
     ]
@@ -478,6 +479,7 @@ def _restore_lease(state: SnapshotState, kind: int, content: bytes) -> None:
         lease_id, ttl, remaining, created = _OWNED_LEASE.unpack_from(content)
         owner = LeaseOwner(content[_OWNED_LEASE.size :].decode(), created)
     lease = state.leases[lease_id] = Lease(ttl, remaining, owner)
+    untracked(state.leases)
     state.lease_sum += lease_checksum(lease_id, lease)
 
 

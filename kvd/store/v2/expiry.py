@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from kvd.base.sorted_map import SortedMap
+from kvd.base.untracked import untracked
 from kvd.errors import ErrorCode, RequestError
 from kvd.store.v2.tree import path_bytes
 
@@ -75,6 +76,7 @@ class ExpiryIndex:
         group = self._groups.get(directory)
         if group is None:
             group = self._groups[directory] = SortedMap()
+            untracked(self._groups)
             self._paths.put(directory, None)
             self.size += PATH_COPIES * path_bytes(directory)
         before = group.first()
@@ -104,12 +106,12 @@ class ExpiryIndex:
                 self.add(new, path)
         elif new is None:
             self.discard(old, path)
-        else:
+        elif new != old:
             directory, _, name = path.rpartition("/")
             group = self._groups[directory]
             before = group.first()
+            group.put((new, name), None)  # First, since refilling a map is slower.
             group.pop((old, name))
-            group.put((new, name), None)
             self._update_next_expiration(directory, before, group.first())
 
     def first(self) -> tuple[int, str] | None:
@@ -178,13 +180,13 @@ class ExpiryIndex:
         :param after: the same for the current one.
         """
         if before != after:
-            if before is not None:
-                self._next_expirations.pop(
-                    (*_expiration_and_path(directory, before), directory)
-                )
             if after is not None:
                 self._next_expirations.put(
                     (*_expiration_and_path(directory, after), directory), None
+                )
+            if before is not None:
+                self._next_expirations.pop(
+                    (*_expiration_and_path(directory, before), directory)
                 )
 
 

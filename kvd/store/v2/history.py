@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
+from kvd.base.untracked import untracked
 from kvd.base.value_class import ValueClass
 from kvd.errors import ErrorCode, RequestError
 from kvd.store.v2.events import Event, NodeView
@@ -24,6 +25,9 @@ event.
 # configured to hold very many events gets a correspondingly higher size limit.
 _EVENT_BYTES: Final = 1 << 10
 _ENCODED_EVENT_BYTES: Final = 29  # The most that a snapshot adds to an event.
+# A history of the default length adds little to a garbage collection, so its events are
+# not worth the cost of untracking them.
+_TRACKED_EVENTS_MAX: Final = 1_000
 _REMOVALS = frozenset({"delete", "compareAndDelete", "expire"})
 
 
@@ -128,7 +132,7 @@ class EventHistory:
     def __init__(self, events_max: int) -> None:
         self.events_max = events_max
         self.bytes_max = max(BYTES_MAX, events_max * _EVENT_BYTES)
-        self._events: deque[HistoryEvent | None] = deque()
+        self._events: deque[HistoryEvent | None] = untracked(deque())
         self._bytes = 0
 
     def __len__(self) -> int:
@@ -145,6 +149,8 @@ class EventHistory:
         events.append(event)
         if event is not None:
             self._bytes += event.weight
+            if self.events_max > _TRACKED_EVENTS_MAX:
+                untracked(event)
         while len(events) > self.events_max or (
             self._bytes > self.bytes_max and len(events) > 1
         ):

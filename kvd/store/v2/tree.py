@@ -1,8 +1,8 @@
 """
 The v2 tree's nodes, copied on write so that a snapshot is just an old root.
 
-A file (a key with a value) is one ``bytes`` object in its snapshot encoding. Python's
-garbage collector tracks neither files nor dicts that contain only files.
+A file (a key with a value) is one ``bytes`` object in its snapshot encoding. The whole
+tree is hidden from Python's garbage collector.
 
 Each directory belongs to an *epoch*, and taking a snapshot starts a new epoch. A write
 copies the older directories on its path, from the root down::
@@ -29,6 +29,7 @@ from itertools import filterfalse
 from typing import Final, NamedTuple, TypeAlias
 from zlib import crc32
 
+from kvd.base.untracked import untracked
 from kvd.errors import InvariantViolated
 from kvd.store.v2.text import LONG_BYTES, Value, slice_value
 
@@ -147,6 +148,9 @@ class Directory:
         self.epoch = epoch
         self.items: dict[str, StoredNode] | None = {}
         self.table: _BucketTable | None = None
+        if epoch != TRANSIENT_EPOCH:
+            untracked(self.items)
+            untracked(self)
 
     def reserve(self, children: int) -> None:
         """Preallocate buckets in a new directory for the given number of children."""
@@ -171,7 +175,7 @@ class Directory:
             copy.items = None
             copy.table = self.table.clone()
         elif self.items is not None:
-            copy.items = self.items.copy()
+            copy.items = untracked(self.items.copy())
         return copy
 
     def get(self, name: str) -> Node | None:
@@ -188,7 +192,7 @@ class Directory:
     def put(self, name: str, node: StoredNode) -> None:
         items = self.items
         if items is not None:
-            items[name] = node
+            _store_child(items, name, node)
             if len(items) > BUCKET_MAX:
                 self.items = None
                 self.table = table = _BucketTable(
@@ -206,11 +210,13 @@ class Directory:
         table = self._require_hash_table()
         table.remove(name, self.epoch)
         if table.count < _SHRINK_BELOW:
-            self.items = {
-                name: node
-                for part in table.child_dicts()
-                for name, node in part.items()
-            }
+            self.items = untracked(
+                {
+                    name: node
+                    for part in table.child_dicts()
+                    for name, node in part.items()
+                }
+            )
             self.table = None
 
     def make_directories(self, names: list[str], index: int) -> Directory:
@@ -490,15 +496,23 @@ def expand_directory_chain(child: StoredNode) -> Node:
     return child.first_directory() if isinstance(child, DirectoryChain) else child
 
 
+def _store_child(items: dict[str, StoredNode], name: str, node: StoredNode) -> None:
+    items[name] = node
+    if not isinstance(node, bytes):
+        untracked(node)
+        untracked(items)  # Storing a container may have tracked it again.
+
+
 class _Bucket:
     """A hash bucket: the children whose name CRCs share their lowest ``depth`` bits."""
 
     __slots__ = ("depth", "epoch", "items")
 
     def __init__(self, items: dict[str, StoredNode], depth: int, epoch: int) -> None:
-        self.items = items
+        self.items = untracked(items)
         self.depth = depth
         self.epoch = epoch
+        untracked(self)
 
 
 class _BucketTable:
@@ -511,7 +525,7 @@ class _BucketTable:
     __slots__ = ("count", "mask", "slots")
 
     def __init__(self, slots: list[_Bucket], count: int) -> None:
-        self.slots = slots
+        self.slots = untracked(slots)
         self.mask = len(slots) - 1
         self.count = count
 
@@ -526,7 +540,7 @@ class _BucketTable:
         bucket = self._get_bucket_for_write(checksum, epoch)
         items = bucket.items
         before = len(items)
-        items[name] = node
+        _store_child(items, name, node)
         if len(items) != before:
             self.count += 1
             if before >= BUCKET_MAX and bucket.depth < DEPTH_MAX:

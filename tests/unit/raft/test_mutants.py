@@ -217,9 +217,7 @@ def no_empty_entry_at_the_start_of_a_term(patch):
 
     def lazy(state):
         original(state)
-        last = state.log.last
-        del state.log.entries[-1]
-        state.log.last = last - 1
+        state.log.truncate(state.log.last)
 
     patch.setattr(roles, "become_leader", lazy)
 

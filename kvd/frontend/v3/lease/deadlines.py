@@ -6,6 +6,7 @@ from itertools import chain, islice
 from typing import Final
 
 from kvd.base.sorted_map import SortedMap
+from kvd.base.untracked import untracked
 
 EXPIRIES_PER_SECOND_MAX: Final = 750
 """Maximum number of leases that a new leader schedules to expire in the same second."""
@@ -42,7 +43,7 @@ class LeaseDeadlines:
     """
 
     def __init__(self) -> None:
-        self._shards: list[dict[int, int]] = [{} for _ in range(_SHARDS)]
+        self._shards: list[dict[int, int]] = [untracked({}) for _ in range(_SHARDS)]
         self._order: SortedMap[int, None] = SortedMap()
 
     def __len__(self) -> int:
@@ -63,11 +64,11 @@ class LeaseDeadlines:
         """Set a lease's deadline, replacing any earlier one."""
         sort_keys = self._shards[lease_id % _SHARDS]
         before = sort_keys.get(lease_id)
-        if before is not None:
-            self._order.pop(before)
         sort_key = _sort_key(lease_id, seconds)
         sort_keys[lease_id] = sort_key
-        self._order.put(sort_key, None)
+        self._order.put(sort_key, None)  # First, since refilling a map is slower.
+        if before is not None and before != sort_key:
+            self._order.pop(before)
 
     def remove(self, lease_id: int) -> None:
         """Remove a lease's deadline, if it has one."""

@@ -21,7 +21,7 @@ def changes(monkeypatch):
 def test_changes_in_a_large_revision_are_found_by_key_and_keep_their_order(changes):
     assert len(changes) == 7
     assert repr(changes) == "ChangeMap(7 changes)"
-    assert [len(part) for part in changes._parts] == [3, 3, 1]
+    assert [len(part) for part in changes._parts()] == [3, 3, 1]
     assert list(changes.items()) == [(b"%d" % n, b"change %d" % n) for n in range(7)]
     assert list(changes.values()) == [changes[b"%d" % n] for n in range(7)]
     assert b"6" in changes
