@@ -14,7 +14,7 @@ from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 from twisted.python.failure import Failure
 
 import kvd.base.value_class
-from kvd.base.process.gc_pauses import YOUNG_MAX
+from kvd.base.process.garbage import YOUNG_MAX
 from kvd.base.process.logs import is_compiled
 from tests.support import hangs, native
 from tests.support.sizes import random_runs

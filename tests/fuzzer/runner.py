@@ -16,8 +16,8 @@ from functools import partial
 import attrs
 from twisted.logger import globalLogPublisher
 
-from kvd.base.process import standalone
-from kvd.base.process.gc_pauses import YOUNG_MAX, GcPauseMonitor
+from kvd.base.process.allocator import HeapTrimmer
+from kvd.base.process.garbage import FullCollections, use_young_collections_only
 from kvd.base.timers import Timers
 from kvd.net.http.long_responses import BodyWriter
 from kvd.net.http2.connection import Http2Connection
@@ -396,14 +396,13 @@ def prepare(clock) -> Member:
 
 
 def _collect_garbage_as_in_production(member: Member) -> None:
-    """Make full collections rare, so that aged cycles leak, and the others short."""
-    gc.set_threshold(YOUNG_MAX, standalone._GC_MIDDLE, standalone._GC_OLD)
-    # The monitor reads the real time, which a search with counted calls must not.
+    use_young_collections_only()
+    # The schedule reads the real time, which a search with counted calls must not.
     if isinstance(member.virtual_time.clock, CpuClock):
-        pauses = GcPauseMonitor(seconds=time.thread_time)
-        pauses.start()
-        timers = Timers(member.reactor, member.problems.append)
-        timers.every(standalone._GC_CHECK_SECONDS, pauses.collect_if_overdue)
+        collections = FullCollections(
+            seconds=member.reactor.seconds, trim_heap=HeapTrimmer().trim_heap
+        )
+        collections.start(Timers(member.reactor, member.problems.append))
 
 
 def measure_here(member: Member, case: dict) -> Outcome:

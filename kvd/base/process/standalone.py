@@ -27,7 +27,8 @@ from kvd.base.process.descriptors import (
     raise_descriptor_limit,
 )
 from kvd.base.process.exit_status import ExitStatus, exit_after_shutdown, stop_reactor
-from kvd.base.process.gc_pauses import YOUNG_MAX, GcPauseMonitor
+from kvd.base.process.garbage import FullCollections, use_young_collections_only
+from kvd.base.process.gc_pauses import GcPauseMonitor
 from kvd.base.process.logs import Logs
 from kvd.base.process.watchdog import Watchdog
 from kvd.base.reactor import Reactor
@@ -35,15 +36,6 @@ from kvd.base.timers import Timers, align_timers
 from kvd.errors import ConfigError
 
 _SWITCH_SECONDS: Final = 0.0005
-# The GC threshold for generation 1, which makes every second collection include it.
-_GC_MIDDLE: Final = 1
-# The GC threshold for generation 2: how many generation 1 collections run between two
-# full ones. A busy member runs up to ten generation 1 collections per second.
-_GC_OLD: Final = 60_000
-# A proxy needs them often, because Twisted leaves each outgoing connection in a cycle.
-_GC_OLD_IN_PROXY: Final = 10
-# How often to check whether a garbage collection is overdue.
-_GC_CHECK_SECONDS: Final = 0.1
 
 
 @attrs.define(eq=False, slots=False)
@@ -115,24 +107,26 @@ class Standalone:
         # Limit how long a thread returning from fsync waits for the GIL while the
         # reactor is busy. The default of 5 ms is longer than the fsync itself.
         sys.setswitchinterval(_SWITCH_SECONDS)
-        # Reference counting frees nearly all of kvd's objects, so full collections can
-        # be rare. One takes a quarter of a second with 300,000 keys. Objects created by
-        # imports are permanent, so exclude them from collection.
-        gc.freeze()
-        gc.set_threshold(YOUNG_MAX, _GC_MIDDLE, _GC_OLD)
         configure_malloc()
-        self._pauses.start()
-        timers = Timers(
-            self._reactor,
-            partial(self._log.failure, "internal error during garbage collection"),
-        )
-        timers.every(_GC_CHECK_SECONDS, self._pauses.collect_if_overdue)
+        self._start_garbage_collection()
         self._start_notifications()
         main_loop.use_fast_event_dispatch(self._reactor)
         self.iteration_times = main_loop.measure_iterations(self._reactor)
         if problems:
             raise ConfigError(problems)
         return connection_limits
+
+    def _start_garbage_collection(self) -> None:
+        gc.freeze()  # The objects that imports have created are permanent.
+        use_young_collections_only()
+        self._pauses.start()
+        on_error = partial(
+            self._log.failure, "internal error during garbage collection"
+        )
+        collections = FullCollections(
+            seconds=self._reactor.seconds, trim_heap=self._trimmer.trim_heap
+        )
+        collections.start(Timers(self._reactor, on_error))
 
     def _start_notifications(self) -> None:
         """Tell the supervisor that the reactor is alive, and when it shuts down."""
@@ -148,22 +142,6 @@ class Standalone:
 
     def on_hangup(self, callback: Callable[[], None]) -> None:
         self._hangups.append(callback)
-
-    def on_recovered(self) -> None:
-        """
-        Exclude the data in memory from garbage collection.
-
-        :meta private:
-        """
-        gc.freeze()
-
-    def on_proxy_mode(self) -> None:
-        """
-        Run full garbage collections as often as Python does by default.
-
-        :meta private:
-        """
-        gc.set_threshold(YOUNG_MAX, _GC_MIDDLE, _GC_OLD_IN_PROXY)
 
     def on_memory_freed(self) -> None:
         """

@@ -203,7 +203,6 @@ class PortService(MultiService):
 
     def _announce_ready(self) -> None:
         """Log that clients are served, start the children, and fire ``serving``."""
-        self._process.on_recovered()
         self._log.info("ready to serve client requests")
         self._has_served = True
         try:

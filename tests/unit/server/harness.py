@@ -147,12 +147,6 @@ class Process:
     def on_hangup(self, callback):
         self.hangup = callback
 
-    def on_recovered(self):
-        self.output.append("recovered")
-
-    def on_proxy_mode(self):
-        self.is_proxy = True
-
     def on_memory_freed(self):
         self.output.append("freed")
 

@@ -140,7 +140,7 @@ def test_new_member_bootstraps_its_cluster_and_serves(harness):
     service.serving.addCallback(served.append)
     harness.run()
     assert served == [None]
-    assert harness.process.output == ["prepare", "recovered", "serving"]
+    assert harness.process.output == ["prepare", "serving"]
     assert harness.line(level="warn", text="odd") == "option x is odd"
     harness.line(level="info", text="configuration from kvd.yml")
     harness.line(level="info", text="using data directory /data")
@@ -493,7 +493,7 @@ def test_log_level_request_changes_the_process_log_level(harness):
     for body in (b'{"Level":"loud"}', b'{"Level":"W"}'):
         output = harness.fetch(LOG % (len(body), body))
     assert output.startswith(b"HTTP/1.1 204 ")
-    assert harness.process.output == ["prepare", "recovered", "serving", "warn"]
+    assert harness.process.output == ["prepare", "serving", "warn"]
     harness.stop()
 
 
@@ -503,7 +503,7 @@ def test_clients_wait_until_there_is_a_leader(harness, monkeypatch):
     harness.run(5.0)
     harness.line(level="info", text="initial members: default, second, third")
     assert harness.fetch(GET) == b""
-    assert "recovered" not in harness.process.output
+    assert "serving" not in harness.process.output
     serving = harness.service.serving
     assert not serving.called
     harness.stop()
@@ -964,7 +964,7 @@ def test_exception_in_raft_core_is_fatal(harness, monkeypatch, logged_failures):
 
     monkeypatch.setattr(type(raft), "tick", staticmethod(tick))
     harness.run(0.5)
-    assert harness.process.output == ["prepare", "recovered", "serving", 1]
+    assert harness.process.output == ["prepare", "serving", 1]
     line = harness.line(level="critical", text="InvariantViolated: planted")
     assert "restart it" in line
     assert all(failure.check(InvariantViolated) for failure in logged_failures)
@@ -990,7 +990,7 @@ def test_member_whose_state_diverged_exits_with_advice_and_refuses_to_restart(ha
         "the state at log index 7 is wrong"
     )
     harness.run(0.1)
-    assert harness.process.output == ["prepare", "recovered", "serving", 1]
+    assert harness.process.output == ["prepare", "serving", 1]
     line = harness.line(
         level="critical", text="the state at log index 7 is wrong; stopping"
     )
@@ -1049,7 +1049,7 @@ def test_member_that_lost_committed_entries_exits_and_refuses_to_restart(harness
         EntriesLost("index 9 is committed but")
     )
     harness.run(0.1)
-    assert harness.process.output == ["prepare", "recovered", "serving", 1]
+    assert harness.process.output == ["prepare", "serving", 1]
     line = harness.line(level="critical", text="EntriesLost: index 9 is committed but")
     assert "Do not restart it on this data directory" in line
     assert "fix the cause and restart it" not in line
@@ -1110,7 +1110,7 @@ def test_failed_fsync_stops_the_member(harness, monkeypatch, logged_failures):
     )
     response = harness.fetch(PUT)
     assert b"201" not in response
-    assert harness.process.output == ["prepare", "recovered", "serving", 1]
+    assert harness.process.output == ["prepare", "serving", 1]
     harness.line(level="critical", text="StorageError: /data/x: planted")
     logged_failures.clear()
     harness.stop()
@@ -1122,7 +1122,6 @@ def test_removed_member_exits_with_advice(harness):
     harness.service._components.node._on_removed("it was removed")
     assert harness.process.output == [
         "prepare",
-        "recovered",
         "serving",
         EXIT_NO_RESTART,
     ]
@@ -1166,7 +1165,7 @@ def test_torn_wal_write_is_logged_as_a_warning(harness):
 
 def test_exception_when_starting_to_serve_stops_the_member(harness, monkeypatch):
     harness.start()
-    harness.process.on_recovered = None
+    harness.process.serving = None
     harness.run()
     assert harness.process.output == ["prepare", 1]
     harness.line(level="critical", text="TypeError")

@@ -139,17 +139,13 @@ def test_sigterm_stops_the_reactor_with_exit_status_0(exit_statuses):
     os.kill(os.getpid(), signal.SIGTERM)
     assert reactor.stops == 2
     assert exit_statuses == []
-    assert gc.get_threshold() == (5_000, 1, 60_000)
+    assert gc.get_threshold() == (5_000, 1, 1 << 30)
     assert sys.getswitchinterval() < 0.001
     gc.collect()
     assert sum(process.gc_pauses[2].counts) > 0
     reactor.doIteration(0)
     reactor.doIteration(0)
     assert sum(process.iteration_times.counts) == 1
-    assert process._pauses._collected_at is None
-    (timer,) = reactor.calls
-    timer.func()
-    assert process._pauses._collected_at is not None  # collect_if_overdue ran
 
 
 @pytest.mark.usefixtures("restore_process")
@@ -196,14 +192,6 @@ def test_sighup_reopens_logs_and_runs_registered_callbacks():
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_proxy_runs_full_garbage_collections_often():
-    process = Standalone(FakeReactor())
-    process.prepare()
-    process.on_proxy_mode()
-    assert gc.get_threshold() == (5_000, 1, 10)
-
-
-@pytest.mark.usefixtures("restore_process")
 def test_preparing_the_process_again_for_proxy_mode_only_raises_the_descriptor_limit():
     reactor = FakeReactor()
     soft = []
@@ -234,7 +222,7 @@ def test_process_setup_completes_before_an_unwritable_log_file_is_reported():
     process = Standalone(FakeReactor(), logs=logs)
     with pytest.raises(ConfigError, match="cannot write to /var/log/kvd: Permission"):
         process.prepare()
-    assert gc.get_threshold() == (5_000, 1, 60_000)
+    assert gc.get_threshold() == (5_000, 1, 1 << 30)
 
 
 @pytest.mark.usefixtures("restore_process")
@@ -262,13 +250,6 @@ def test_no_restart_exit_status_78_is_replaced_by_1_without_systemd(
 def test_clean_exit_does_not_bypass_interpreter_shutdown_with_os_exit(exit_statuses):
     exit_after_shutdown(FakeReactor(), 0)
     assert exit_statuses == []
-
-
-@pytest.mark.usefixtures("restore_process")
-def test_data_loaded_at_startup_is_excluded_from_garbage_collection_by_gc_freeze():
-    gc.unfreeze()
-    Standalone(FakeReactor()).on_recovered()
-    assert gc.get_freeze_count() > 0
 
 
 @pytest.mark.usefixtures("restore_process")
@@ -309,7 +290,6 @@ def test_embedded_member_does_not_change_process_settings():
     process = Embedded(ended.append)
     before = (sys.getswitchinterval(), gc.get_threshold())
     process.prepare()
-    process.on_recovered()
     process.end(ExitStatus(1))
     assert ended == [1]
     assert (sys.getswitchinterval(), gc.get_threshold()) == before

@@ -145,7 +145,7 @@ def test_proxy_fetches_the_member_list_and_then_serves(harness):
     assert harness.served == []
     harness.send_member_list()
     assert harness.served == [None]
-    assert harness.process.output == [("prepare", 2), "recovered", "serving"]
+    assert harness.process.output == [("prepare", 2), "serving"]
     assert harness.reactor.ports["127.0.0.1", 2379].reading
     harness.line("warn", "option x is odd")
     harness.line("info", "configuration from kvd.yml")
@@ -306,12 +306,6 @@ def test_stopping_the_proxy_cancels_its_initial_member_list_query(harness):
     harness.stop()
     assert harness.served == []
     assert harness.process.output == [("prepare", 2)]
-
-
-def test_proxy_tells_its_process_that_full_collections_are_cheap(harness):
-    harness.start()
-    assert harness.process.is_proxy
-    harness.stop()
 
 
 def test_stop_unlocks_the_data_directory(harness):
