@@ -97,7 +97,7 @@ def test_collections_that_pay_off_shorten_the_interval():
 
 def test_large_process_may_grow_by_an_eighth():
     process = Process(cost=0.1, live_bytes=800 * MIB)
-    assert process.run(9.9, size=MIB, objects=1, load=0) == 0
+    assert process.run(10, size=MIB, objects=1, load=0) == 0
     assert process.run(0.2, size=MIB, objects=1, load=0) == 1
 
 
