@@ -69,14 +69,9 @@ class Member:
     server: Server
     rows: Iterator[Row]
 
-    def cpu_seconds(self) -> float:
-        """Return the CPU time of all threads. ``/proc`` would round it to 10 ms."""
-        # This is the ID that clock_getcpuclockid(3) returns on Linux.
-        return time.clock_gettime(~self.server.pid << 3 | 2)
-
     def repeat(self, row: Row, seconds: float) -> tuple[int, float]:
         """Run a row's operation, and return the repetitions and their CPU time."""
-        before, repetitions = self.cpu_seconds(), 0
+        before, repetitions = self.server.cpu_seconds(), 0
         while True:
             try:
                 row.operation()
@@ -84,18 +79,18 @@ class Member:
                 where = f"{self.label}, N = {self.keys}, {row.name}"
                 raise BenchFailed(f"{where}: {error}") from error
             repetitions += 1
-            used = self.cpu_seconds() - before
+            used = self.server.cpu_seconds() - before
             if row.is_bulk_write or used >= seconds:
                 return repetitions, used
 
     def settle(self, seconds_min: float = 0) -> float:
         """Wait until the server is idle. Return the CPU time of its busy intervals."""
         started = now = time.monotonic()
-        cpu, busy = self.cpu_seconds(), 0.0
+        cpu, busy = self.server.cpu_seconds(), 0.0
         while now - started < SETTLE_SECONDS_MAX:
             before, cpu_before = now, cpu
             time.sleep(INTERVAL_SECONDS)
-            now, cpu = time.monotonic(), self.cpu_seconds()
+            now, cpu = time.monotonic(), self.server.cpu_seconds()
             if cpu - cpu_before > IDLE_SHARE * (now - before):
                 busy += cpu - cpu_before
             elif now - started >= seconds_min:

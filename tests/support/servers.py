@@ -11,6 +11,7 @@ import os
 import re
 import shutil
 import subprocess
+import time
 from collections.abc import Sequence
 from enum import Enum
 from functools import cache
@@ -162,9 +163,8 @@ class Server(servers.Server):
 
     def cpu_seconds(self) -> float:
         """Return the total CPU time that the process has used, in seconds."""
-        with open(f"/proc/{self.pid}/stat", encoding="ascii") as stat:
-            user, system = stat.read().rpartition(")")[2].split()[11:13]
-        return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+        # The ID that clock_getcpuclockid(3) returns on Linux. /proc counts only ticks.
+        return time.clock_gettime(~self.pid << 3 | 2)
 
     def resident_bytes(self) -> int:
         """Return the current resident set size of the process."""
