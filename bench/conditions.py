@@ -155,6 +155,11 @@ def etcd_version(program: str | Path) -> str:
     return output.partition("\n")[0].removeprefix("etcd Version: ")
 
 
+def has_v2(version: str) -> bool:
+    """Return True if this version of etcd serves the v2 API."""
+    return tuple(map(int, version.split(".")[:2])) < (3, 6)
+
+
 def iteration_counts(metrics: bytes) -> Counter[float]:
     """
     Return kvd's event-loop iteration counts per histogram bucket, non-cumulative.

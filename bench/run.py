@@ -39,7 +39,7 @@ from typing import Any
 import attrs
 
 from bench import failover, faults, large, secure, v3_loads
-from bench.conditions import etcd_version, observe_machine, use_build
+from bench.conditions import etcd_version, has_v2, observe_machine, use_build
 from bench.disks import DATA_DIR_HELP, RESULTS, data_directory, describe_disk
 from bench.loads import KEYS, fan_out, load_keys, wrk
 from bench.table import (
@@ -133,7 +133,7 @@ class Bench:
         return any(text in name.lower() for text in self._only)
 
     def run(self) -> None:
-        if all(map(_has_v2, self._etcds)):
+        if all(map(has_v2, self._etcds)):
             for members in NAMES:
                 self._requests(members)
             self._run_tls()
@@ -443,7 +443,7 @@ class Bench:
     ) -> Iterator[list[Server]]:
         """Yield the unstarted members of one cluster, and remove them afterward."""
         make = Implementation.ETCD if who in self._etcds else self._subject
-        if who in self._etcds and not _has_v2(who):
+        if who in self._etcds and not has_v2(who):
             options["enable-v2"] = False
         with tempfile.TemporaryDirectory(dir=self._directory) as directory:
             servers = (
@@ -483,10 +483,6 @@ def _find_etcds(directories: Sequence[str]) -> dict[str, str]:
     # The servers start in their own directories.
     programs = [os.path.abspath(f"{directory}/etcd") for directory in directories]
     return {etcd_version(program): program for program in programs or ["etcd"]}
-
-
-def _has_v2(version: str) -> bool:
-    return tuple(map(int, version.split(".")[:2])) < (3, 6)
 
 
 def _log(text: str) -> None:

@@ -53,6 +53,11 @@ def enable_mutual_tls(members: Sequence[Server], directory: Path) -> None:
             }
 
 
+def tls_port(member: Server) -> int:
+    """Return the client port that ``enable_mutual_tls`` has added."""
+    return int(str(member.options["listen-client-urls"]).rpartition(":")[2])
+
+
 def enable_rbac(server: Server) -> None:
     """Enable authentication, with a user who may access only the benchmark's keys."""
     grant = pb.AuthRoleGrantPermissionRequest(name=USER)
@@ -82,7 +87,7 @@ def measure(
     client = certificates / f"client-{USER}"
     context.load_cert_chain(f"{client}.pem", f"{client}.key")
     context.set_alpn_protocols(["h2"])
-    port = int(str(server.options["listen-client-urls"]).rpartition(":")[2])
+    port = tls_port(server)
     count = min(streams, _CONNECTIONS_MAX)
     with ExitStack() as stack:
         connections = [
