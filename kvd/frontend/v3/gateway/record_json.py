@@ -9,9 +9,10 @@ build. On the pure build, it gains only for values of several kilobytes.
 
 from __future__ import annotations
 
-from binascii import b2a_base64
 from contextlib import suppress
 from typing import Final
+
+from pybase64 import b64encode_as_string
 
 from kvd.store.protobuf import messages as pb
 from kvd.store.protobuf.wire import (
@@ -84,7 +85,7 @@ def base64_text(data: bytes, is_dry_run: bool) -> str:
     """Encode bytes in base64, or return filler of the same length in a dry run."""
     if is_dry_run:
         return "A" * ((len(data) + 2) // 3 * 4)
-    return b2a_base64(data, newline=False).decode("ascii")
+    return b64encode_as_string(data)
 
 
 def _add_event(
