@@ -146,7 +146,8 @@ def test_expiry_within_30_days_is_warned_about_daily(harness):
     harness.lines.clear()
     harness.clock.pump([DAY] * 2)
     assert [line for line in harness.lines if "renewed" in line] == [
-        f"warn: client TLS: the certificate of renewed expires in {days} days"
+        f"warn: client TLS: the certificate of renewed expires in {days} days; "
+        "install a new file, which needs no restart"
         for days in (29, 28)
     ]
 
@@ -179,7 +180,8 @@ def test_expiring_crl_is_logged(harness):
         interval_seconds=10,
     )
     harness.rotation.start()
-    assert harness.lines == ["warn: client TLS: the revocation list expires in 28 days"]
+    (line,) = harness.lines
+    assert line.startswith("warn: client TLS: the revocation list expires in 28 days;")
     assert harness.rotation.days_left() == ()
 
 
