@@ -76,10 +76,11 @@ def titles(page):
     return re.findall(r"^(.+)\n[-=~]{3,}$", text, re.MULTILINE)
 
 
-def test_doc_sections_cited_in_messages_exist():
+def test_doc_sections_cited_in_messages_and_alerts_exist():
+    alerts = " ".join((ROOT / "deploy/alerts.yml").read_text(encoding="utf-8").split())
     cited = {
         found
-        for text in TEMPLATES
+        for text in [*TEMPLATES, alerts]
         for found in re.findall(r"\((docs/[\w/-]+\.rst), ([^()]+)\)", text)
     }
     assert cited
