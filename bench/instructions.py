@@ -42,13 +42,12 @@ TOTAL = re.compile(r"^(?:summary|totals): (\d+)", re.MULTILINE)
 # The stopped clock is the CPU time of an idle thread, so reading it costs as many
 # instructions as reading the real one. It is earlier than the slow clock, so calls that
 # are already due must move back with it, or the scheduler would stay busy forever.
-# Garbage collections keep their usual frequency, which a member would otherwise raise
-# because they seem slow.
+# Full garbage collections are turned off, because their schedule follows the CPU time.
 PROGRAM = """
 import signal, threading, time
 from functools import partial
-from kvd.base.process import gc_pauses, standalone
-gc_pauses.LONG_SECONDS = gc_pauses.WORK_SECONDS = float("inf")
+from kvd.base.process import garbage, standalone
+garbage.FullCollections.start = lambda *_: None
 idle = threading.Thread(target=threading.Event().wait, daemon=True)
 idle.start()
 clock = partial(lambda: time.monotonic() / 100)
