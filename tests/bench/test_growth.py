@@ -19,8 +19,6 @@ from tests.support.servers import missing_tools
 class FakeTime:
     """The clocks of a server that uses a 1 % share when idle, and 1 s at each burst."""
 
-    pid = 1
-
     def __init__(self):
         self.now = self.cpu = 0.0
         self.bursts = []
@@ -28,7 +26,7 @@ class FakeTime:
     def monotonic(self):
         return self.now
 
-    def clock_gettime(self, _clock):
+    def cpu_seconds(self):
         return self.cpu
 
     def sleep(self, seconds):
