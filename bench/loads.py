@@ -17,6 +17,8 @@ from tests.support.servers import HOST, Server
 KEYS = 10_000
 VALUE = "v" * 64
 TIMEOUT_SECONDS = 60.0
+# Without a parameter, kvd's read is linearizable and etcd's is local.
+LOCAL_READ = "?quorum=false"
 # The wrk script builds all requests up front, so that this is not measured.
 SCRIPT = """
 local method, keys, value, query = "{method}", {keys}, "{value}", "{query}"

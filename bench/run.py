@@ -41,7 +41,7 @@ import attrs
 from bench import failover, faults, large, secure, v3_loads
 from bench.conditions import etcd_version, has_v2, observe_machine, use_build
 from bench.disks import DATA_DIR_HELP, RESULTS, data_directory, describe_disk
-from bench.loads import KEYS, fan_out, load_keys, wrk
+from bench.loads import KEYS, LOCAL_READ, fan_out, load_keys, wrk
 from bench.table import (
     BenchFailed,
     BenchResult,
@@ -70,7 +70,7 @@ NAMES = {1: "", 3: ", three members"}
 QUOTA = {"quota-backend-bytes": 8 << 30}
 LOADS = {
     "PUT": ("PUT", ""),
-    "GET": ("GET", ""),
+    "GET": ("GET", LOCAL_READ),
     "quorum GET": ("GET", "?quorum=true"),
 }
 
@@ -207,8 +207,8 @@ class Bench:
         """Measure TLS requests, and handshakes with a new connection per request."""
         count = 64
         rows = [
-            (f"v2 TLS {what}, {count} at a time", unit, method, reconnect)
-            for what, unit, method, reconnect in (
+            (f"v2 TLS {what}, {count} at a time", unit, load, reconnect)
+            for what, unit, load, reconnect in (
                 ("PUT", "requests/s", "PUT", False),
                 ("GET", "requests/s", "GET", False),
                 ("handshakes and GET", "handshakes/s", "GET", True),
@@ -222,9 +222,15 @@ class Bench:
         with self._servers(1, partial(_enable_tls, certificates)) as servers:
             for server in servers.values():
                 load_keys(server, KEYS)
-            for name, unit, method, reconnect in rows:
+            for name, unit, load, reconnect in rows:
+                method, query = LOADS[load]
                 measure = partial(
-                    self._wrk, method, connections=count, reconnect=reconnect, tls=True
+                    self._wrk,
+                    method,
+                    connections=count,
+                    query=query,
+                    reconnect=reconnect,
+                    tls=True,
                 )
                 self._rounds(name, unit, servers, measure, writes=method == "PUT")
 

@@ -13,6 +13,7 @@ from http.client import HTTPConnection
 from itertools import cycle, islice
 from pathlib import Path
 
+from bench.loads import LOCAL_READ
 from bench.table import BenchFailed
 from bench.tools.clusters import PREFIX, PREFIX_END, Setup
 from bench.tools.shell import COMMAND_SECONDS_MAX
@@ -87,8 +88,7 @@ def _open_connections(trial: Trial) -> None:
 
 
 def _get_v2_keys(trial: Trial) -> None:
-    # kvd's default is a linearizable read, and etcd's is this local one.
-    path = f"{trial.fields['path']}/v2/keys{{}}?quorum=false"
+    path = f"{trial.fields['path']}/v2/keys{{}}{LOCAL_READ}"
     with trial.timing_servers(), _connect(trial) as connection:
         for key, value in islice(cycle(trial.keys.items()), trial.items):
             connection.request("GET", path.format(key))
