@@ -1,15 +1,13 @@
 """
-Runs the examples in the client guides and docs/python/recipes.rst, with the port
-changed. test_pages.py runs those that have a file name.
+Runs the programs in docs/python, with the port changed. test_pages.py runs those that
+have a file name.
 """
 
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import sys
-import textwrap
 from functools import partial
 
 import pytest
@@ -19,26 +17,23 @@ from kvd.client.sync import Client
 from kvd.client.v3 import prefix
 from tests.support.certificates import make_certificates
 from tests.support.docs_runner import ROOT
-from tests.support.pages import File, steps
+from tests.support.pages import code_blocks
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import Implementation, kill_all, single_member, start_all
 
-_BLOCK = re.compile(r"^\.\. code-block:: python\n\n((?:   .*\n|\n)+)", re.MULTILINE)
-EXAMPLES = [
-    textwrap.dedent(item)
-    for page in ("client", "v2-client", "recipes")
-    for item in _BLOCK.findall((ROOT / f"docs/python/{page}.rst").read_text())
+PROGRAMS = [
+    (caption, text)
+    for page in sorted((ROOT / "docs/python").glob("*.rst"))
+    for language, caption, text in code_blocks(page)
+    if language == "python"
 ]
+EXAMPLES = [text for caption, text in PROGRAMS if not caption]
 EXPECTED_OUTPUT = {
-    "KeyNotFound": "hello\n/greeting does not exist\n",
-    "recursive=True": "set /jobs/2 mop\n",
-    "Counter(": "1 11\n16\n16 is not added twice\n",
-    "DoubleBarrier(": "same round: True\nboth have left\n",
-    " Barrier(": "blocked: True True\npassed\n",
-    "Topic(": "milk is after the first: True\nbilling resumes with milk\n",
-    "client.lease": "/services/web/1 10.0.0.1:80\n/services/web/1 was deleted\n",
-    "client.members": "alone http://127.0.0.1:12379\n{version} True\n",
+    "KeyNotFound": "sweep\n/jobs/1 does not exist\ndelete /jobs/1\nalone True\n",
+    "DoubleBarrier(": "same round: True\n",
+    "client.lease": "/services/web/1 10.0.0.1:80\n",
 }
+TLS_EXAMPLE = "TLS.from_files"
 
 
 @pytest.fixture(scope="module")
@@ -56,8 +51,13 @@ def example(word):
     return found
 
 
+def named_program(name):
+    (found,) = [text for caption, text in PROGRAMS if caption == name]
+    return found
+
+
 def test_every_example_in_the_client_docs_is_run_by_a_test():
-    assert len(EXAMPLES) == len(EXPECTED_OUTPUT) + 1
+    assert set(EXAMPLES) == {example(word) for word in (*EXPECTED_OUTPUT, TLS_EXAMPLE)}
 
 
 @pytest.mark.parametrize("word", EXPECTED_OUTPUT)
@@ -70,9 +70,8 @@ def test_client_docs_example_prints_the_expected_output(alone, word):
         timeout=WAIT_TIMEOUT_SECONDS,
         check=False,
     )
-    version = re.search(rb'"etcdserver":"([^"]+)', alone.fetch("/version")[2])
     assert (done.returncode, done.stderr) == (0, "")
-    assert done.stdout == EXPECTED_OUTPUT[word].format(version=version[1].decode())
+    assert done.stdout == EXPECTED_OUTPUT[word]
 
 
 def terminate_once_waiting(alone, program, path, count):
@@ -95,8 +94,7 @@ def terminate_once_waiting(alone, program, path, count):
 
 
 def test_lock_example_leaves_the_wait_queue_on_sigterm(alone):
-    files = (it for it in steps("docs/python/recipes.rst") if isinstance(it, File))
-    (program,) = (file.text for file in files if file.name == "report.py")
+    program = named_program("twisted_report.py")
     with Client(alone.url) as client, client.lock("/locks/report") as held:
         assert terminate_once_waiting(alone, program, "/locks/report/", 2) == [held.key]
 
@@ -122,10 +120,8 @@ class Interfering:
 
 @pytest.mark.parametrize("fault", ["rival", "lost request", "lost response"])
 def test_read_modify_write_example_makes_its_change_once(alone, fault):
-    files = (it for it in steps("docs/python/client.rst") if isinstance(it, File))
-    (program,) = (file.text for file in files if file.name == "allow.py")
     names = {"__name__": "allow"}
-    exec(program, names)
+    exec(named_program("allow.py"), names)
 
     def disturb(write):
         if fault == "rival":
@@ -143,8 +139,7 @@ def test_read_modify_write_example_makes_its_change_once(alone, fault):
 def test_tls_example_accepts_generated_certificates(tmp_path, monkeypatch):
     make_certificates([str(tmp_path), "--client", "ann"])
     monkeypatch.chdir(tmp_path)
-    (program,) = [item for item in EXAMPLES if "TLS.from_files" in item]
     names = {}
-    exec(program, names)
+    exec(example(TLS_EXAMPLE), names)
     with names["client"] as client:
         assert client.endpoints == ("https://127.0.0.1:2379",)

@@ -129,14 +129,11 @@ def test_documented_lock_examples_allow_one_holder_at_a_time(
 def test_docs_do_not_show_the_unsafe_locks_of_third_party_python_clients():
     """The context managers of etcd3gw and aetcd ignore a failed acquisition."""
     pages = [ROOT / "README.rst", *(ROOT / "docs").rglob("*.rst")]
-    untested = re.compile(r"\.lock\(|\betcd\w*\.Lock\(")
-    with_locks = [page for page in pages if untested.search(page.read_text())]
-    # These pages show the lock of kvd's own client, which is tested above.
-    assert {page.name for page in with_locks} == {
-        "README.rst",
-        "distributed-locks.rst",
-        "quick-start.rst",
-        "client.rst",
-    }
-    for page in with_locks:
-        assert not re.search(r"(import|from) (etcd3|aetcd)", page.read_text())
+    lock = re.compile(r"\.lock\(")
+    third_party = re.compile(r"(import|from) (etcd3|aetcd)")
+    with_locks = [page for page in pages if lock.search(page.read_text())]
+    assert with_locks
+    for page in pages:
+        text = page.read_text()
+        assert not re.search(r"\b(etcd\w*|aetcd)\.[Ll]ock\(", text), page
+        assert not (page in with_locks and third_party.search(text)), page

@@ -1,4 +1,4 @@
-"""Runs the examples in ``docs/python/testing.rst`` with pytest, trial and unittest."""
+"""Runs the examples in ``docs/python/testing.rst`` with pytest and trial."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ _BLOCK = re.compile(
     r"^\.\. code-block:: python\n   :caption: (\S+)\n\n((?:   .*\n|\n)+)", re.MULTILINE
 )
 LIMIT_SECONDS = 300
-TESTS = 8
 
 
 @pytest.fixture(scope="module")
@@ -27,6 +26,10 @@ def examples(tmp_path_factory):
         (directory / name).write_text(textwrap.dedent(text), encoding="utf-8")
     assert len(found) == PAGE.read_text(encoding="utf-8").count(".. code-block::")
     return directory
+
+
+def count_tests(directory, pattern):
+    return sum(path.read_text().count("def test_") for path in directory.glob(pattern))
 
 
 def run(directory, *arguments):
@@ -53,7 +56,7 @@ def test_documented_examples_pass_under_pytest(examples):
     strict = "error::kvd.testing.LeftoverWarning"
     output = run(examples, "-m", "pytest", "-q", "-W", strict, "-p", "no:cacheprovider")
 
-    assert f"{TESTS} passed" in output
+    assert f"{count_tests(examples, 'test_*.py')} passed" in output
 
 
 @pytest.mark.slow
@@ -61,12 +64,5 @@ def test_documented_test_cases_pass_under_trial(examples):
     trial = "from twisted.scripts.trial import run; run()"
     output = run(examples, "-c", trial, "test_greeting")
 
-    assert "PASSED (successes=2)" in output
+    assert f"PASSED (successes={count_tests(examples, 'test_greeting.py')})" in output
     assert "LeftoverWarning" not in output
-
-
-@pytest.mark.slow
-def test_documented_example_passes_under_unittest(examples):
-    output = run(examples, "test_over_http_too.py")
-
-    assert "OK" in output

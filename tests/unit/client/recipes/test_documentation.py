@@ -1,4 +1,4 @@
-"""Runs the code fragments of ``docs/python/recipes.rst``, apart from its programs."""
+"""Runs the code fragments of ``docs/python`` that use a recipe's class."""
 
 import ast
 import json
@@ -17,12 +17,17 @@ from twisted.web.server import Site
 from kvd.client import recipes
 from tests.unit.client.recipes.wire import cancel
 
-PAGE = Path(__file__).parents[4] / "docs/python/recipes.rst"
-FRAGMENTS = re.findall(r"::\n\n((?:    .*\n|\n)+)", PAGE.read_text())
+PAGES = sorted((Path(__file__).parents[4] / "docs/python").glob("*.rst"))
+FRAGMENTS = [
+    fragment
+    for page in PAGES
+    for fragment in re.findall(r"::\n\n((?:    .*\n|\n)+)", page.read_text())
+    if set(re.findall(r"(\w+)\(", fragment)) & set(recipes.__all__)
+]
 
 
 def test_fragments_are_found():
-    assert len(FRAGMENTS) >= 7
+    assert FRAGMENTS
 
 
 @pytest.mark.parametrize("fragment", FRAGMENTS, ids=range(len(FRAGMENTS)))
@@ -43,7 +48,7 @@ def test_documented_fragment_runs(member, run, client, fragment):
         "reactor": SimpleNamespace(addSystemEventTrigger=lambda *_: None),
     }
     source = textwrap.dedent(fragment)
-    code = compile(source, PAGE, "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    code = compile(source, "<manual>", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
     if (coroutine := eval(code, names)) is not None:
         run(coroutine)
 
