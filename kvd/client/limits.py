@@ -14,6 +14,16 @@ class Limits:
     """
     The timeouts and resource limits of a client.
 
+    Queued requests are normally sent in arrival order. If calls time out or are
+    canceled just after they have left the queue, as they do after a pause, the newest
+    go first for a while, because they have the most time left. A call that has already
+    waited longer than those calls goes ahead of them, so it cannot starve.
+
+    If a call gives up before a new TLS connection has responded, the client opens
+    further connections gradually, until no call is waiting for one. It sends ``GET
+    /version`` on each. A call that waits longer than the canceled ones did opens its
+    own connection.
+
     :ivar connect_seconds: the connection timeout, after which the next endpoint is
         tried. A host's IP addresses are tried in parallel, 0.3 seconds apart.
     :ivar request_seconds: the timeout for a complete response from one endpoint. A

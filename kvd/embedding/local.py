@@ -31,6 +31,18 @@ def local_client(
     to the timeout in ``limits``. They fail with :class:`kvd.client.NoResponse` if the
     member is not serving by then, or has stopped.
 
+    It also differs from a network client in these ways:
+
+    * While the member is stopping, in-flight requests complete, and new ones fail.
+      Watches keep waiting until you close the client.
+    * Responses always arrive in a later reactor iteration, so a loop of requests cannot
+      starve other work.
+    * The member does not limit the number of in-process requests, so that no other
+      client can crowd them out. Limit them in your application.
+    * The client never connects to other members, even after ``sync()``. To reach the
+      cluster while your own member is down, create a separate network client.
+    * With a ``user`` that kvd does not know, the client is anonymous.
+
     :param user: the user to act as if authentication is enabled, or None for a guest.
         No password is needed, because this process already has access to the member's
         data. Bytes, such as a cred avatar ID, must be UTF-8.

@@ -32,6 +32,9 @@ def tls_endpoint(reactor: Reactor, url: str, tls: TLS) -> IStreamClientEndpoint:
     the member's certificate is valid for the URL's host. It does not use the reactor's
     thread pool to resolve that host.
 
+    Do not use a ``tls:`` description instead, which drops intermediate certificates and
+    reads its files only once.
+
     :param url: the member's client URL, ``https://host:port``, without a path.
     :param tls: the trusted CAs and the site's certificate. The files of
         :meth:`kvd.client.TLS.from_files` are read for each connection, so a renewal

@@ -153,6 +153,9 @@ class Member(Faults):
         """
         Partition the member from the network until :meth:`heal` is called.
 
+        Without its peers, it still serves stale local reads, but not linearizable reads
+        or writes.
+
         :param members: partition it from the other members.
         :param clients: partition it from its clients. Their connections stay open but
             carry no data.
