@@ -2,20 +2,31 @@
 Follows the installation guide's TLS setup and the recovery runbook on loopback.
 
 Each host is a shell with its own directory and ports, and a stand-in for systemctl.
+The commands are those of disaster-recovery.rst, restore.rst, repair.rst and
+disk-snapshots.rst.
 This takes under a minute, and needs neither root nor the network.
 """
 
 from __future__ import annotations
 
+import os
 import re
+import signal
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
-from tests.long.fresh.runbook import follow_runbook
+from tests.long.fresh.runbook import (
+    RUNBOOK,
+    follow_restore,
+    follow_runbook,
+    rebuild,
+    restore_from,
+    wait_until_healthy,
+)
 from tests.support.docs_runner import DocsRunner
-from tests.support.pages import ROOT, Line, steps
+from tests.support.pages import ROOT, Line, named_block, steps
 from tests.support.servers import HOST
 
 _FUNCTIONS = r"""
@@ -77,11 +88,18 @@ class LoopbackHost(DocsRunner):
         (backup,) = re.findall("ExecStart=/opt/kvd/bin/(.*)", unit)
         functions = _FUNCTIONS.replace("BACKUP", backup)
         self.type([Line(f"unset ETCDCTL_ENDPOINTS; here=$PWD; {functions}")])
+        (self.directory / "kvd.yml").symlink_to("etc/kvd/kvd.yml")
+
+    def kill(self):
+        """Also kill a member that twistd has detached from the shell."""
+        with suppress(FileNotFoundError, ProcessLookupError):
+            os.kill(int((self.directory / "twistd.pid").read_text()), signal.SIGKILL)
+        super().kill()
 
 
 @pytest.fixture
-def hosts(tmp_path):
-    """Three hosts with a running cluster."""
+def installed(tmp_path):
+    """Three hosts on which kvd has not run yet."""
     with ExitStack() as stack:
         hosts = []
         for number in (1, 2, 3):
@@ -91,16 +109,38 @@ def hosts(tmp_path):
         hosts[0].do(steps("docs/operations/installation.rst", "Adding certificates")[0])
         for host in hosts:
             host.install(hosts[0].directory / "certificates")
-            host.type([Line("systemctl start --no-block kvd")])
-        for host in hosts:
-            host.type([Line("systemctl start kvd")])
+            host.do(named_block(RUNBOOK, "locate"))
+        hosts[0].do(named_block(RUNBOOK, "client"))
         yield hosts
+
+
+@pytest.fixture
+def hosts(installed):
+    """Three hosts with a running cluster."""
+    run_on(installed, "systemctl start --no-block kvd", "systemctl start kvd")
+    return installed
 
 
 def test_disaster_recovery_guide_works_with_v3_auth_enabled_and_the_v2_api_disabled(
     hosts,
 ):
     follow_runbook(*hosts, has_archive=True)
+
+
+def test_restore_guide_works_under_twistd(installed):
+    one = installed[0]
+    run_on(installed, "twistd kvd --config kvd.yml")
+    wait_until_healthy(one)
+    run_on([one], "kvctl put color blue > /dev/null", "kvctl backup save a > /dev/null")
+    one.type([Line("kvctl put color red", "OK\n")])
+
+    for host in installed:
+        follow_restore(host, "stop", "move-aside", setup="twistd")
+    restore_from(one, "a", setup="twistd")
+    rebuild(*installed, has_archive=True, setup="twistd")
+
+    get = "KVCTL_ENDPOINTS=https://kvd3:2379 kvctl get color --print-value-only"
+    one.type([Line(get, "blue\n")])
 
 
 def run_on(hosts, *commands):
@@ -132,14 +172,7 @@ def go_back(operator, restored, survivor):
 
 @pytest.mark.parametrize("kept", ["the side that went back", "the other side"])
 def test_either_side_of_a_cluster_that_went_back_can_be_kept(hosts, kept):
-    page = "docs/operations/disaster-recovery.rst"
-    locate, client = steps(page, "Before you start")
-    _, join, _ = steps(page, "Replace a host")
-    aside, *_, restore = steps(page, "Restoring a cluster")
     one, two, three = hosts
-    for host in hosts:
-        host.do(locate)
-    one.do(client)
     if kept == "the other side":  # The runbook calls the chosen host kvd1.
         go_back(one, {"kvd2": two, "kvd3": three}, one)
         sides, keys = "kvd2 and kvd3 differs from that of kvd1", "/day/1 /day/2 /day/3"
@@ -151,11 +184,10 @@ def test_either_side_of_a_cluster_that_went_back_can_be_kept(hosts, kept):
         )
     one.type([Line(f"kvctl check | grep -c 'history of {sides}'", "1\n")])
     for host in hosts:
-        host.do(aside)
-    one.follow([*steps(page, "Disk snapshots"), restore])
-    one.follow(steps(page, "Rebuilding from one member"))
-    two.do(join)
-    three.do(join)
+        follow_restore(host, "stop", "move-aside")
+    one.follow(steps("docs/operations/disk-snapshots.rst"))
+    follow_restore(one, "restore", "start")
+    rebuild(*hosts, has_archive=True)
     one.type([Line("highest=$(sort -n tokens | tail -n 1)")])
     put_on(one, "kvd3", "/after")
     watch = "kvctl watch /after --rev $((highest + 1)) 2>&1"

@@ -38,8 +38,8 @@ class Row(NamedTuple):
 
 def read_table() -> dict[str, Row]:
     """Return the table's rows by their first cell, without its markup."""
-    page = (ROOT / "docs/operations/helm.rst").read_text()
-    table = page.partition(".. _helm-changes:")[2].split("\n\n")[4]
+    page = (ROOT / "docs/operations/helm-values.rst").read_text()
+    (table,) = (part for part in page.split("\n\n") if part.startswith("   * - Values"))
     rows = {}
     for row in re.split(r"(?m)^   \* - ", table)[2:]:
         values, change, rollback, _ = re.split(r"\n     - ", row)

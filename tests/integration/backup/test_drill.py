@@ -1,14 +1,19 @@
-"""Runs the manual's restore drill on a backup whose users have only certificates."""
+"""Runs the manual's restore drill, also for users that have only certificates."""
 
 from __future__ import annotations
 
 import re
 
-from tests.support.pages import ROOT, Line, steps
+from tests.support.pages import ROOT, Line, named_block, steps
 
-PAGE = "docs/operations/backup.rst"
+PAGE = "docs/operations/restore-drill.rst"
 TLS = "--client-cert-auth --trusted-ca-file certificates/ca.pem"
 ROOT_FILES = "--cert certificates/client-root.pem --key certificates/client-root.key"
+
+
+def test_drill_brings_back_a_deleted_key_and_keeps_a_later_write(reader):
+    reader.follow(steps("docs/operations/backup.rst", "Continuous backup"))
+    reader.follow(steps(PAGE, "Restoring beside the cluster"))
 
 
 def documented_flags(first):
@@ -42,13 +47,8 @@ def test_drill_reads_a_backup_whose_users_have_only_certificates(reader):
     advice = "...\nsome users have only certificates, ... --client-cert-auth, ...\n"
     reader.type([Line("kvd restore saved --data-dir drill.kvd", advice)])
 
-    (start,) = (
-        line.command
-        for step in steps(PAGE)
-        for line in getattr(step, "lines", ())
-        if line.command.startswith("kvd --data-dir drill.kvd")
-    )
-    start = start.replace("http://127.0.0.1:42379", "https://127.0.0.1:42379")
+    (line,) = named_block(PAGE, "start").lines
+    start = line.command.replace("http://127.0.0.1:42379", "https://127.0.0.1:42379")
     drill = reader.start(f"{start} {documented_flags('--auto-tls')}")
     drill.wait_for_output("ready to serve")
 
