@@ -121,7 +121,7 @@ CHECKS = (
         "helm-values BUILD=native",
         (
             *KUBERNETES,
-            "docs/operations/helm.rst",
+            "docs/operations/helm-values.rst",
             *("tests/support/polling.py", "tests/support/releases.py"),
         ),
         resources=(TIMELY_CPU,),

@@ -55,7 +55,7 @@ def _check_leader(leader: Observation, lag: float) -> Finding:
             "cluster or to another history of this one. It may have acknowledged "
             "writes that this cluster lacks",
             f"{_advice(leader)} before you hand the archive over "
-            "(docs/operations/disaster-recovery.rst, Disk snapshots)",
+            "(docs/operations/disk-snapshots.rst, Disk snapshots)",
         )
     last, is_failing = leader.metric(_LAST_SUCCESS), leader.metric(_FAILING)
     if last:

@@ -12,7 +12,7 @@ from kvd.health.observations import Observation
 
 CHOOSE_A_SIDE: Final = (
     "keep all data directories, and neither remove, replace nor force a member until "
-    "you have chosen a side (docs/operations/disaster-recovery.rst, Disk snapshots)"
+    "you have chosen a side (docs/operations/disk-snapshots.rst, Disk snapshots)"
 )
 """The advice that replaces any other about missing members or a lost quorum."""
 

@@ -45,4 +45,4 @@ def test_value_is_named_by_a_row_whose_example_changes_it(value):
         any(contains(group, value) for group in row.split(", "))
         and any(contains(value, name) for name in change.names)
         for row, change in CHANGES.items()
-    ), "add it to the table in docs/operations/helm.rst, and to that row's example"
+    ), "add it to a row in docs/operations/helm-values.rst, and to that row's example"

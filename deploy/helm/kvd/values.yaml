@@ -1,4 +1,5 @@
-# docs/operations/helm.rst explains how to use these values, and which of them can change later.
+# docs/operations/helm.rst explains how to use these values, and docs/operations/helm-values.rst
+# which of them can change later.
 
 # The name of all objects, by default derived from the release. Never change it later.
 fullnameOverride: ""
@@ -55,7 +56,7 @@ service:
 
 clusterDomain: cluster.local
 
-# An upgrade alone cannot change these (docs/operations/helm.rst, Enlarge the volumes).
+# An upgrade alone cannot change these (docs/operations/helm-values.rst, Enlarge the volumes).
 persistence:
   # The default quota is at most a sixth of this: about 1.3 GiB, or 2 GiB from 13Gi.
   size: 8Gi

@@ -47,7 +47,7 @@ def describe_unrestored_backup(config: Config, member: Identity) -> str:
         f"data-dir {storage_settings(config).data_dir}: this is a backup of member "
         f"{member.member_id:x} of cluster {member.cluster_id:x} and cannot rejoin "
         "that cluster; to restore it, pass it to kvd restore "
-        "(docs/operations/disaster-recovery.rst, Restoring a cluster)"
+        "(docs/operations/restore.rst, Restoring a cluster)"
     )
 
 
@@ -279,7 +279,7 @@ def _log_new_membership(
     _log.warn(
         "{cause}: the only member is now {name} (ID {member_id:x}) at {urls}; "
         "{advice}add the other members "
-        "(docs/operations/disaster-recovery.rst, Restoring a cluster)",
+        "(docs/operations/restore.rst, Restoring a cluster)",
         cause=cause,
         name=names[record.member_id],
         member_id=record.member_id,

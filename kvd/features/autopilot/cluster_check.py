@@ -114,7 +114,7 @@ class SingleClusterCheck:
             "Choose the cluster to keep, and give each member of the other one an "
             "empty data directory. If the other one is gone for good, delete "
             f"{self._path} and restart this member "
-            "(docs/operations/autopilot.rst, Data of two clusters)"
+            "(docs/operations/autopilot-recovery.rst, Data of two clusters)"
         )
 
     async def run(self) -> None:

@@ -60,7 +60,7 @@ _ALL_DATA_LOST: Final = (
     "no voter has any data, and initial-cluster-state is existing. Check the list of "
     "peers, attach the data volumes, or restore a backup. To start without data, set "
     "initial-cluster-state to new (with the Helm chart, see "
-    "docs/operations/helm.rst, Recover from the loss of all volumes)"
+    "docs/operations/helm-recovery.rst, Recover from the loss of all volumes)"
 )
 
 

@@ -192,7 +192,7 @@ class MembershipPolicy:
             return MembershipDecision(
                 f"not removing {describe_member(record)}, which is running with "
                 "another history "
-                "(docs/operations/disaster-recovery.rst, Disk snapshots)"
+                "(docs/operations/disk-snapshots.rst, Disk snapshots)"
             )
         rest = [voter for voter in self._voters if voter is not record]
         if sum(not self._is_unresponsive(voter) for voter in rest) < majority(

@@ -21,7 +21,7 @@ before the API server rejects the StatefulSet's selector.
 {{- if and $deployed (ne (get $deployed $name) $instance) }}
 {{- $oldName := keys $deployed | sortAlpha | first }}
 {{- $override := ternary $oldName "" (eq (get $deployed $oldName) $oldName) }}
-{{- fail (printf "Nothing was changed: fullnameOverride cannot change after the installation, because clients would lose the members or get an empty cluster. Keep fullnameOverride=%q, or reinstall from the backup (docs/operations/helm.rst, Reinstall with other settings)" $override) }}
+{{- fail (printf "Nothing was changed: fullnameOverride cannot change after the installation, because clients would lose the members or get an empty cluster. Keep fullnameOverride=%q, or reinstall from the backup (docs/operations/helm-values.rst, Reinstall with other settings)" $override) }}
 {{- end }}
 
 {{- /* With --enable-certificate-owner-ref, cert-manager's Secret goes with its Certificate. */}}

@@ -66,14 +66,14 @@ def _not_owner(
             "data, or was started on older copies of it, stop it and run kvd restore "
             "on the archive. Hand the archive over only if you do not need its "
             "writes, as after force-new-cluster on an up-to-date member "
-            "(docs/operations/disaster-recovery.rst, Disk snapshots)"
+            "(docs/operations/disk-snapshots.rst, Disk snapshots)"
         )
     if is_behind:
         return NotOwner(
             f"{reason}, and has newer data. This cluster is not backed up. If it has "
             "lost its data, stop it and run kvd restore. Otherwise change its "
             "backup-url, or hand the archive over "
-            "(docs/operations/disaster-recovery.rst, Restoring a cluster)"
+            "(docs/operations/restore.rst, Restoring a cluster)"
         )
     return NotOwner(
         f"{reason}. This cluster is not backed up. If it should own the archive, run "

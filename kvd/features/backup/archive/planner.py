@@ -32,7 +32,7 @@ from kvd.features.backup.archive.timelines import (
 
 NO_BACKUP: Final = (
     "the archive holds no backup; check its URL. If it was deleted from a bucket with "
-    "versioning, see docs/operations/backup.rst, Versioning and Object Lock"
+    "versioning, see docs/operations/backup-storage.rst, Versioning and Object Lock"
 )
 _UNWATCHED_NS_MAX: Final = 600 * 10**9
 

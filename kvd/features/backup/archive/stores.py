@@ -134,7 +134,7 @@ def _describe_other_owner(error: PermissionError) -> str:
         return ""
     return (
         f"; it belongs to UID {owner}, and this process has UID {os.geteuid()} "
-        "(docs/operations/backup.rst, Using a shared directory)"
+        "(docs/operations/backup-storage.rst, Using a shared directory)"
     )
 
 

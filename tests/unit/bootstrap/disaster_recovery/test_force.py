@@ -270,7 +270,7 @@ def test_member_starts_from_a_backup_only_with_force_new_cluster(harness):
         "data-dir /backup: this is a backup of member 8e9e05c52164694d of cluster"
         in line
     )
-    assert "pass it to kvd restore (docs/operations/disaster-recovery.rst" in line
+    assert "pass it to kvd restore (docs/operations/restore.rst" in line
     harness.stop()
     for config in (RESTORED, attrs.evolve(RESTORED, force_new_cluster=False)):
         harness.lines.clear()

@@ -74,7 +74,7 @@ def test_corrupt_member_stops_after_a_second_checksum_mismatch(role, log_lines):
     assert "2 of 3 voting members agree on a different checksum" in str(error)
     assert (
         corrupt.disk.quarantined
-        == f"{error} (docs/operations/disaster-recovery.rst, Inconsistent data)"
+        == f"{error} (docs/operations/repair.rst, Inconsistent data)"
     )
     reported = "\n".join(errors(log_lines))
     assert (
