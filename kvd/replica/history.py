@@ -37,7 +37,7 @@ LOG_INTERVAL_SECONDS: Final = 60.0
 DIFFERENCES_MAX: Final = 64
 """The most peers whose different history is reported at a time."""
 
-_PAGE: Final = "(docs/operations/disaster-recovery.rst, Disk snapshots)"
+_PAGE: Final = "(docs/operations/disk-snapshots.rst, Disk snapshots)"
 _log: Final = Logger(__name__)
 
 

@@ -201,7 +201,7 @@ def describe_lone_restore(config: Config) -> str:
         "host would become a cluster of its own. Restore it again on every member, "
         "with --name and --initial-cluster. Alternatively, restore it on this member "
         "alone, with --only-member, and add the others "
-        "(docs/operations/disaster-recovery.rst, Restoring a cluster)"
+        "(docs/operations/restore.rst, Restoring a cluster)"
     )
 
 

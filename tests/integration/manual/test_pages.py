@@ -163,7 +163,7 @@ def test_migration_guide_works_with_etcd_3_5(reader, newer_etcd):
     needs_clients()
     reader.environment["PATH"] = f"{newer_etcd}:{reader.environment['PATH']}"
     reader.terminal.type(f"PATH={newer_etcd}:$PATH")
-    reader.follow(steps("docs/operations/migrating.rst"))
+    reader.follow(steps("docs/operations/live-migration.rst"))
     reader.type(
         [Line("curl -s http://127.0.0.1:2379/version", '{"etcdserver":"3.5...\n')]
     )

@@ -133,7 +133,7 @@ def follow_migration_guide(reader: FreshInstallReader, number: int) -> None:
     )
     ways = [(old, new), (new, old)]
     for chapter in ("Migrating the data", "Back to etcd"):
-        for step in steps("docs/operations/migrating.rst", chapter):
+        for step in steps("docs/operations/live-migration.rst", chapter):
             if not isinstance(step, Commands) or "kvctl move" not in str(step):
                 reader.do(step)
                 continue

@@ -18,7 +18,7 @@ from tests.long.fresh.debian import (
     AS_KVD,
     run,
 )
-from tests.long.fresh.runbook import follow_runbook
+from tests.long.fresh.runbook import follow_runbook, restore_nightly_backup
 from tests.support import releases
 from tests.support.pages import ROOT, Line, steps
 
@@ -93,9 +93,6 @@ def test_timer_backs_up_a_moved_data_directory_and_the_guide_restores_it(
     newcomer, machines
 ):
     """The old directory stays behind, and other paths leave /var/lib/kvd as well."""
-    guide = "docs/operations/disaster-recovery.rst"
-    locate, _ = steps(guide, "Before you start")
-    aside, _, use_nightly, restore = steps(guide, "Restoring a cluster")
     config, timer = "/etc/kvd/kvd.yml", "/etc/systemd/system/kvd-backup.timer.d"
     at_once = r"[Timer]\nOnActiveSec=1\nRandomizedDelaySec=0\nAccuracySec=1\n"
     host = newcomer("root", machines.enter(1))
@@ -122,7 +119,7 @@ def test_timer_backs_up_a_moved_data_directory_and_the_guide_restores_it(
             ),
         ]
     )
-    host.follow([locate, aside, use_nightly, restore])
+    restore_nightly_backup(host)
     host.type([Line("kvctl get place --print-value-only", "new\n")])
 
 
