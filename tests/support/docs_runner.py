@@ -23,7 +23,6 @@ from tests.support.pages import (
     Line,
     ProcessAction,
     Step,
-    steps,
 )
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import HOST, free_ports, missing_tools
@@ -258,35 +257,6 @@ class DocsRunner:
         for running in (*self.servers, *self.waiting):
             kill(running.process)
         self.terminal.close()
-
-
-class Chapter:
-    """
-    A chapter's steps, executed one at a time so that a test can add checks in between.
-    """
-
-    def __init__(self, reader: DocsRunner, document: str, chapter: str = "") -> None:
-        self.left = steps(document, chapter)
-        self._reader = reader
-
-    def type(self, word: str) -> None:
-        """
-        Execute the next block, checking that one of its commands contains ``word``.
-        """
-        self._reader.do(self._next(word))
-
-    def start(self, word: str) -> BackgroundProcess:
-        """Start the member in the next block, and wait until it is ready."""
-        (line,) = self._next(word).lines
-        running = self._reader.start(line.command)
-        self._reader.wait_ready()
-        return running
-
-    def _next(self, word: str) -> Commands:
-        step = self.left.pop(0)
-        assert isinstance(step, Commands)
-        assert any(word in line.command for line in step.lines), step
-        return step
 
 
 def needs_clients() -> None:
