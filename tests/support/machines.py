@@ -32,6 +32,13 @@ class Machine(DocsRunner):
     def remap_ports(self, text):
         return text
 
+    def connect_ssh(self, members):
+        """Make ``ssh`` and ``scp`` act on the directories of other machines."""
+        for number, member in enumerate(members, 1):
+            (self.directory / f"10.10.0.{number}").symlink_to(member.directory)
+        self.terminal.type('ssh() (cd "$1" && "${@:2}")')
+        self.terminal.type('scp() { local to=${!#}; cp "${@:2:$#-2}" "${to/://}"; }')
+
     def fetch(self, path):
         """Return the response of the store on this machine's loopback address."""
         return self.terminal.type(f"curl -s -m 10 '{LOOPBACK}{path}' || true")

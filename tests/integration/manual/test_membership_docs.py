@@ -1,4 +1,4 @@
-"""Runs the commands of "Changing the members" in docs/operations/cluster-setup.rst."""
+"""Runs the commands of docs/operations/members.rst."""
 
 from __future__ import annotations
 
@@ -6,10 +6,13 @@ import shutil
 import signal
 from urllib.request import urlopen
 
-from tests.support.docs_runner import Chapter, DocsRunner, needs_clients
+from tests.support.docs_runner import DocsRunner, needs_clients
+from tests.support.pages import Line, named_block
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import HOST
 from tests.support.terminals import BackgroundProcess
+
+PAGE = "docs/operations/members.rst"
 
 
 def wait_removed(reader: DocsRunner, member: BackgroundProcess) -> None:
@@ -28,48 +31,48 @@ def is_healthy(port: str) -> bool:
 
 
 def test_documented_membership_changes_work(reader):
+    def do(*names: str) -> None:
+        reader.follow(named_block(PAGE, name) for name in names)
+
+    def wait_for_voters(count: int, times: int) -> None:
+        logged = f"voters={count} learners=0"
+        until(lambda: one.output().count(logged) == times, one.output)
+
+    def remove_fourth() -> None:
+        do("remove")
+        wait_removed(reader, reader.servers[-1])
+        shutil.rmtree(reader.directory / "etcd-4.kvd")
+
     needs_clients()
-    chapter = Chapter(
-        reader, "docs/operations/cluster-setup.rst", "Changing the members"
-    )
     one, two, three = reader.three()
-    chapter.type("member list")
+    do("endpoints", "add", "start")
+    wait_for_voters(4, times=1)
+    reader.wait_ready()  # Each member applies the promotion.
+    do("check")
+    remove_fourth()
 
-    chapter.type("member add etcd-4")
-    start = chapter.left[0]
-    four = chapter.start("--name etcd-4")
-    chapter.type("cluster-health")
-    one.wait_for_output("voters=4 learners=0")
-
-    removal, erasure = chapter.left[:2]
-    chapter.type("member remove")
-    wait_removed(reader, four)
-    chapter.type("rm -r etcd-4.kvd")
-
-    chapter.type("member add etcd-4 --learner")
-    reader.do(start)
-    four = reader.servers[-1]
-    chapter.type("member list")
-    chapter.type("member promote")
-    until(lambda: one.output().count("voters=4 learners=0") == 2, "its vote")
-    reader.do(removal)
-    wait_removed(reader, four)
-    reader.do(erasure)
+    do("add-learner", "start")
+    reader.type([Line("curl -s http://127.0.0.1:42379/health", '{"health":"true"}\n')])
+    do("promote")
+    wait_for_voters(4, times=2)
+    remove_fourth()
 
     reader.end_one(three, signal.SIGKILL)
     shutil.rmtree(reader.directory / "etcd-3.kvd")
     # It may have been the leader.
     for shown in ("12379", "22379"):
         until(lambda port=reader.ports[shown]: is_healthy(port), "a leader of the rest")
-    chapter.type("member remove")
-    chapter.type("member add etcd-3")
-    three = chapter.start("etcd-3.yml")
+    do("replace", "start-replacement")
     # Logged at the first start, after both removals of etcd-4, and for the new etcd-3.
-    until(lambda: one.output().count("voters=3 learners=0") == 4, "its vote")
+    wait_for_voters(3, times=4)
 
-    chapter.type("member update")
+    url = "http://127.0.0.1:42380"
+    reader.type([Line(f"kvctl member update etcd-2 {url}", "Updated member ...\n")])
     assert reader.end_one(two) == 0
-    chapter.start("etcd-2.yml")
-    chapter.type("member list")
-    assert chapter.left == []
+    reader.start(
+        "kvd --config conf/cluster/etcd-2.yml "
+        f"--listen-peer-urls {url} --initial-advertise-peer-urls {url}"
+    )
+    reader.wait_ready()
+    reader.type([Line("kvctl member list | grep =etcd-2", f"...peerURLs={url} ...\n")])
     assert reader.stop() == [0, 0, 0]

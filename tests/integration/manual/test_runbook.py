@@ -106,7 +106,8 @@ def installed(tmp_path):
             ports = hosts[0].ports if hosts else None
             hosts.append(LoopbackHost(tmp_path / f"host{number}", number, ports))
             stack.callback(hosts[-1].kill)
-        hosts[0].do(steps("docs/operations/installation.rst", "Adding certificates")[0])
+        guide = "docs/operations/installation.rst"
+        hosts[0].do(named_block(guide, "create-certificates"))
         for host in hosts:
             host.install(hosts[0].directory / "certificates")
             host.do(named_block(RUNBOOK, "locate"))

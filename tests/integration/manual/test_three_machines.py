@@ -1,24 +1,27 @@
 """
-Follows the tutorial for three machines, each of which is a network namespace.
+Follows the tutorials for three machines, each of which is a network namespace.
 
-Its client commands run on machine 1, and on a workstation that has an unrelated store.
+The first one's client commands run on machine 1, and on a workstation that has an
+unrelated store.
 """
 
 from __future__ import annotations
 
-import shutil
+from functools import partial
 
 import pytest
 
 from tests.integration.conftest import require
 from tests.support.machines import LOOPBACK, lan_machines
 from tests.support.namespaces import namespaces_possible
-from tests.support.pages import Line, steps
+from tests.support.pages import Line, named_block, steps
 from tests.support.polling import until
 
 pytestmark = [pytest.mark.netns, pytest.mark.usefixtures("curl_installed")]
 
 PAGE = "docs/tutorials/three-machines.rst"
+SECURE_PAGE = "docs/tutorials/secure-cluster.rst"
+SERVICES = ("web", "billing", "mail")
 
 
 @pytest.fixture
@@ -29,13 +32,21 @@ def machines(tmp_path):
         yield made
 
 
-def configuration(text, number, also_advertised):
-    """Adapt the file of machine 1 to a machine, as the tutorial describes."""
-    own, common = text.split("\n\n")
+def start_members(page, members, also_advertised=""):
+    """Adapt the file of machine 1 to each machine, as the tutorials describe."""
+    file = named_block(page, "configuration")
+    first_half, common = file.text.split("\n\n")
     advertised = "advertise-client-urls: http://10.10.0.1:2379"
-    own = own.replace(advertised, advertised + also_advertised)
-    own = own.replace("etcd-1", f"etcd-{number}")
-    return own.replace("10.10.0.1", f"10.10.0.{number}") + f"\n{common}"
+    first_half = first_half.replace(advertised, advertised + also_advertised)
+    paths = [machine.directory / file.name for machine in members]
+    for number, (machine, path) in enumerate(zip(members, paths, strict=True), 1):
+        own = first_half.replace("etcd-1", f"etcd-{number}")
+        path.write_text(own.replace("10.10.0.1", f"10.10.0.{number}") + f"\n{common}")
+        machine.do(named_block(page, "start"))
+    logs = [machine.directory / "twistd.log" for machine in members]
+    until(lambda: all("ready to serve" in log.read_text() for log in logs))
+    for path in paths:
+        path.write_text(path.read_text().replace("state: new", "state: existing"))
 
 
 @pytest.mark.parametrize(
@@ -46,6 +57,7 @@ def test_three_machines_tutorial_works_from_a_member_and_a_workstation(
 ):
     *members, workstation = machines
     first, second, third = members
+    block = partial(named_block, PAGE)
 
     def run_on_clients(blocks):
         lines = [
@@ -56,11 +68,7 @@ def test_three_machines_tutorial_works_from_a_member_and_a_workstation(
         first.type(lines)
         workstation.type(lines)
 
-    file, start = steps(PAGE, "Starting the members")
-    for number, machine in enumerate(members, 1):
-        text = configuration(file.text, number, also_advertised)
-        (machine.directory / file.name).write_text(text)
-        machine.do(start)
+    start_members(PAGE, members, also_advertised)
     workstation.type([Line("twistd kvd", "...")])
     # In the second round, each member has applied the client URLs of the others.
     for machine in (*machines, *members):
@@ -69,20 +77,19 @@ def test_three_machines_tutorial_works_from_a_member_and_a_workstation(
     run_on_clients(steps(PAGE, "Checking the cluster"))
     run_on_clients(steps(PAGE, "Working with a key"))
 
-    kill, degraded, write = steps(PAGE, "Losing a machine")
-    second.do(kill)
+    second.do(block("kill"))
     until(lambda: not second.fetch("/version"))
     first.wait_until_healthy()
     third.wait_until_healthy()
-    run_on_clients([degraded, write])
+    degraded = block("degraded")
+    run_on_clients([degraded])
     first.type([Line("unset KVCTL_ENDPOINTS"), *degraded.lines])  # through loopback
 
-    restart, recovered = steps(PAGE, "Bringing the machine back")
     # Until init has reaped the killed member, twistd takes it for a running one.
     second.terminal.type("while kill -0 $(cat twistd.pid); do sleep 0.1; done")
-    second.do(restart)
+    second.do(block("restart"))
     second.wait_until_healthy()
-    run_on_clients([recovered])
+    run_on_clients([block("recovered")])
     assert workstation.fetch("/v2/stats/store") == untouched
 
     for machine in members:
@@ -91,20 +98,23 @@ def test_three_machines_tutorial_works_from_a_member_and_a_workstation(
     until(lambda: not any(path.exists() for path in pid_files))
 
 
-def test_three_machines_tutorial_sets_up_client_certificates(machines):
+def test_secure_cluster_tutorial_confines_each_service_to_its_keys(machines):
     *members, workstation = machines
-    create, file, start, connect = steps(PAGE, "Requiring client certificates")
-    copied = ["ca.pem", "crl.pem", "server.pem", "server.key", "peer.pem", "peer.key"]
+    block = partial(named_block, SECURE_PAGE)
 
-    workstation.do(create)
-    for number, machine in enumerate(members, 1):
-        certificates = machine.directory / "certificates"
-        certificates.mkdir()
-        for name in copied:
-            shutil.copy(workstation.directory / "certificates" / name, certificates)
-        (machine.directory / file.name).write_text(configuration(file.text, number, ""))
-        machine.do(start)
-    logs = [machine.directory / "twistd.log" for machine in members]
-    until(lambda: all("ready to serve" in log.read_text() for log in logs))
+    workstation.do(block("create-certificates"))
+    workstation.connect_ssh(members)
+    workstation.do(block("copy-certificates"))
+    start_members(SECURE_PAGE, members)
+    workstation.follow(map(block, ("connect", "create-users", "check-users")))
 
-    workstation.do(connect)
+    for member in members:
+        keys = {path.name for path in member.directory.glob("certificates/*.key")}
+        assert keys == {"server.key", "peer.key"}
+    for user in SERVICES:
+        files = f"certificates/client-{user}"
+        login = f"--cert {files}.pem --key {files}.key"
+        for owner in SERVICES:
+            result = "OK\n" if user == owner else "Error: ...permission denied...\n"
+            put = f"kvctl {login} put /{owner}/key 1 2>&1 | grep -E '^(OK|Error)'"
+            workstation.type([Line(put, result)])

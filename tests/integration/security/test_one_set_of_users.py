@@ -4,25 +4,25 @@ from __future__ import annotations
 
 import re
 import shlex
-from pathlib import Path
 
 from tests.conformance.programs import LONG_TIMEOUTS
+from tests.support.pages import named_block
 from tests.support.servers import kill_all, start_all
 from tests.support.tls_members import CertificateDirectory, Client, tls_cluster
 from tests.unit.cli.kvctl.conftest import run_kvctl
 
-PAGE = Path(__file__).parents[3] / "docs/operations/access-control.rst"
+PAGE = "docs/tutorials/secure-cluster.rst"
 SERVICES = ("web", "billing", "mail")
 
 
 def commands_of_the_manual() -> list[list[str]]:
     """Return kvctl's arguments in the example with certificates, unrolling its loop."""
-    text = PAGE.read_text(encoding="utf-8")
-    block = re.search(r"(?s)kvctl certificates --host.*?\n\n", text)[0]
-    assert f"for service in {' '.join(SERVICES)}; do" in block
+    blocks = (named_block(PAGE, f"create-{what}") for what in ("certificates", "users"))
+    text = "\n".join(line.command for block in blocks for line in block.lines)
+    assert f"for service in {' '.join(SERVICES)}; do" in text
     return [
         shlex.split(line.replace("$service", service))
-        for line in re.findall(r"kvctl (.*)", block)
+        for line in re.findall(r"kvctl ([^;\n]*)", text.replace("\\\n", ""))
         for service in (SERVICES if "$service" in line else [""])
     ]
 

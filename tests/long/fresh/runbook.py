@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.docs_runner import DocsRunner
-from tests.support.pages import Commands, Line, named_block, steps
+from tests.support.pages import Commands, Line, named_block
 
 RUNBOOK = "docs/operations/disaster-recovery.rst"
 RESTORE = "docs/operations/restore.rst"
@@ -71,7 +71,7 @@ def follow_runbook(
     for host in hosts:
         host.do(named_block(RUNBOOK, "locate"))
     one.do(named_block(RUNBOOK, "client"))
-    one.follow(steps("docs/operations/installation.rst", "Creating users"))
+    one.do(named_block("docs/tutorials/secure-cluster.rst", "create-users"))
     one.type([Line("kvctl put /app/limit 100", "OK\n")])
 
     three.type([Line(_LOSE_HOST)])

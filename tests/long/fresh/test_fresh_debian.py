@@ -25,7 +25,7 @@ from tests.long.fresh.debian import (
     clean_debian,
 )
 from tests.support import polling
-from tests.support.pages import ROOT, Commands, Line, steps
+from tests.support.pages import ROOT, Commands, Line, named_block, steps
 from tests.support.polling import until
 from tests.support.servers import Implementation, Server, ServerLocation
 from tests.support.writers import Writer, fill, stored_keys
@@ -62,9 +62,7 @@ def test_readme_commands_work_for_a_non_root_user_on_a_fresh_debian_system(newco
 
 
 def test_install_guide_builds_a_package_from_a_clone(newcomer):
-    build, *_ = steps(
-        "docs/operations/installation.rst", "Installing the Debian package"
-    )
+    build = named_block("docs/operations/installation.rst", "build-package")
     reader = newcomer("root")
     reader.do(build)
     running = reader.start("kvd --data-dir /tmp/built.kvd")

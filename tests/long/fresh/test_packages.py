@@ -20,7 +20,7 @@ from tests.long.fresh.debian import (
 )
 from tests.long.fresh.runbook import follow_runbook, restore_nightly_backup
 from tests.support import releases
-from tests.support.pages import ROOT, Line, steps
+from tests.support.pages import ROOT, Line, named_block
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -41,11 +41,11 @@ def _release_files(root):
 
 def test_install_guide_works_as_root(newcomer, root):
     guide = "docs/operations/installation.rst"
-    _build_package, *configure = steps(guide, "Installing the Debian package")
     reader = newcomer("root")
     reader.type([Line("apt-get install -y ./dist/kvd_*.deb", "...\n")])
-    reader.follow([*configure, *steps(guide, "Adding certificates")])
-    # Run the systemd unit's command on a single machine.
+    for name in ("create-certificates", "install-certificates", "configure"):
+        reader.do(named_block(guide, name))
+    # Run the systemd unit's command on a single machine, without TLS.
     configuration = root / "etc/kvd/kvd.yml"
     text = configuration.read_text(encoding="utf-8")
     text = text.replace(",kvd2=http://kvd2:2380,kvd3=http://kvd3:2380", "")
