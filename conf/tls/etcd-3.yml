@@ -1,5 +1,5 @@
 # Member 3 of a three-member cluster on one machine, with TLS for clients and peers.
-# docs/operations/tls.rst shows how to generate the certificates.
+# README.rst shows how to generate the certificates.
 name: etcd-3
 data-dir: tls-3.kvd
 listen-client-urls: https://127.0.0.1:32379

@@ -81,7 +81,7 @@ def _describe_expectation(hello: HelloFields) -> str:
         "mounted and that data-dir is correct. If the data is lost, rejoin: remove "
         "this member and add it again, unless you have just done so, and start it with "
         "initial-cluster-state: existing and all members in initial-cluster "
-        "(docs/operations/cluster-setup.rst, Replacing a lost disk). That also covers "
+        "(docs/operations/members.rst, Replacing a lost disk). That also covers "
         "a lost quorum. To reuse this address for a new cluster instead, first run "
         f"kvctl member remove {hello.expected:x} in the old cluster"
     )

@@ -51,7 +51,7 @@ _ALREADY_STARTED: Final = (
     "a cluster from the same backup has already started without this data directory. "
     "To restore it again, stop and restore all other members too. To join it instead, "
     "move this data directory aside, remove this member if it is listed, and add it "
-    "again (docs/operations/cluster-setup.rst, Replacing a lost disk)"
+    "again (docs/operations/members.rst, Replacing a lost disk)"
 )
 _SECOND_CLUSTER: Final = (
     "it was restored as the only member, but initial-cluster lists members of another "

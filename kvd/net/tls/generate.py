@@ -58,7 +58,7 @@ _ISSUED: Final = "issued.crt"
 _REVOKED: Final = "revoked.crt"
 _HOST_NAME: Final = re.compile(r"[\w*.-]++")
 _REPLACE_CA: Final = (
-    "replace the CA (docs/operations/changing-a-cluster.rst, Replacing the CA)"
+    "replace the CA (docs/operations/renewing-certificates.rst, Replacing the CA)"
 )
 
 

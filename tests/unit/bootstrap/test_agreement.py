@@ -210,7 +210,7 @@ def test_unreachable_initial_members_are_logged_once_as_info_and_then_as_warning
         assert "lost" not in lines[0][1]
         requesting.run(3 * LOG_INTERVAL_SECONDS)
         assert lines[1][1].endswith(
-            "not mounted (docs/operations/cluster-setup.rst, Replacing a lost disk)"
+            "not mounted (docs/operations/members.rst, Replacing a lost disk)"
         )
     finally:
         globalLogPublisher.removeObserver(observe)
