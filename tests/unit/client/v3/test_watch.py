@@ -410,6 +410,19 @@ def test_slow_consumer_pauses_the_stream(gateway):
     assert not response.paused
 
 
+def test_take_buffered_leaves_it_to_next_to_resume_a_paused_stream(gateway):
+    watch = gateway.client(limits=Limits(changes_max=4)).watch(KEYS, after=0)
+    watch.next()
+    response = open_stream(gateway)
+    response.send_chunk(line(5, *(put("/d/a", revision) for revision in range(1, 6))))
+    assert (watch.take_buffered().revision, watch.revision) == (2, 2)
+    assert (watch.take_buffered(), response.paused) == (None, True)
+    assert (summarize(watch.next()), response.paused) == ((3, "/d/a"), False)
+    assert watch.take_buffered().revision == 4
+    watch.close()
+    assert watch.take_buffered() is None
+
+
 def test_watch_does_not_reconnect_while_its_buffer_is_full(gateway):
     watch = gateway.client(limits=Limits(changes_max=1)).watch(KEYS, after=0)
     watch.next()
