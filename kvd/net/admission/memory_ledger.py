@@ -223,8 +223,8 @@ class MemoryReservation:
         """
         Release the memory permanently, and drop the reference to the owning request.
 
-        Full garbage collections are rare, so a request in a reference cycle would keep
-        its memory long after that memory has stopped counting against the budget.
+        A request in a reference cycle would keep its memory until a garbage collection,
+        although that memory has stopped counting against the budget.
         """
         self.cancel = None
         self.release()
@@ -567,7 +567,7 @@ class MemoryLedger:
             self._released_bytes -= change
             if 4 * self._released_bytes > self.budget_bytes:
                 # Wait until the request that released the memory is gone. If it
-                # survived this collection, only a rare full one would free it.
+                # survived this collection, only a full one would free it.
                 self._released_bytes = 0
                 self._clock.callLater(0, self._collect_garbage)
 

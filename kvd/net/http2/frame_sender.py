@@ -456,9 +456,8 @@ class FrameSender:
             self._scheduled.extend(left)
 
     def _release_stream(self, stream: Http2Stream) -> None:
-        # Break the reference cycle between the stream and its receiver. Full garbage
-        # collections are rare, so the cycle would keep the request in memory long after
-        # it has stopped counting against the memory budget.
+        # Break the reference cycle between the stream and its receiver. The cycle would
+        # keep the request in memory after it has stopped counting against the budget.
         stream.receiver = _RESPONSE_COMPLETE
         self.stream_bytes -= stream.size
         self.streaming_ids.discard(stream.id)

@@ -1,8 +1,8 @@
 """
 A request that has ended is freed by reference counting.
 
-A member rarely runs a full garbage collection. Objects in a reference cycle would keep
-their buffers long after the ledger has released them.
+Objects in a reference cycle would keep their buffers until a garbage collection,
+although the ledger has released them.
 """
 
 import gc
