@@ -5,7 +5,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.errors import InvariantViolated
-from kvd.raft.log import ENTRY_OVERHEAD_BYTES, UNKNOWN_TERM, Log, make_entries
+from kvd.raft.log import (
+    ENTRY_OVERHEAD_BYTES,
+    RECENT_ENTRIES,
+    UNKNOWN_TERM,
+    Log,
+    make_entries,
+)
 from kvd.raft.messages import ConfigChangeKind, Entry, EntryKind
 from tests.support.sizes import random_runs
 
@@ -37,6 +43,30 @@ def test_term_is_known_from_the_last_compacted_index_through_the_last_entry():
         3,
         UNKNOWN_TERM,
     ]
+
+
+def test_old_and_recent_entries_are_returned_alike():
+    count = 2 * RECENT_ENTRIES + 10
+    kinds = (EntryKind.NORMAL, EntryKind.NOOP)
+    entries = [Entry(i, 1 + i // 100, kinds[i % 2], b"%d" % i) for i in range(1, count)]
+    log = Log(0, 0)
+    for entry in entries:
+        log.append([entry])
+
+    def check_slices():
+        for first in range(log.offset + 1, log.last - 1):
+            assert log.slice(first, first + 2) == tuple(entries[first - 1 : first + 2])
+        assert log.entries == entries[log.offset : log.last]
+
+    check_slices()
+    log.stable = log.last
+    for index in (5, count - 20):
+        log.compact(index)
+        check_slices()
+    log.truncate(count - 10)
+    entries[log.last :] = make_entries(log.last + 1, 99, kinds[0], [b"new"] * 4)
+    log.append(entries[log.last :])
+    check_slices()
 
 
 def test_gaps_and_decreasing_terms_are_rejected():

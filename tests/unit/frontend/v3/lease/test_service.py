@@ -1,5 +1,8 @@
 """The Lease service: its rules and limits."""
 
+import gc
+from types import SimpleNamespace
+
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 
@@ -457,6 +460,29 @@ def test_renewal_queue_rejects_requests_when_full(service, monkeypatch):
     assert errors == [UnavailableReason.TOO_MANY_REQUESTS]
     service.member.clock.advance(0)
     assert [response.result for response in responses] == [0, 0]
+
+
+def test_queued_keep_alive_adds_one_object_to_a_garbage_collection(service):
+    stream, _ = service.open()
+    request, count = keep_alive_request(7), PENDING_MAX - 1
+    gc.collect()
+    before = len(gc.get_objects())
+    for _ in range(count):
+        stream.on_request(request)
+    assert len(gc.get_objects()) - before < 2 * count
+
+
+def test_internal_error_in_one_receiver_does_not_stop_other_renewals(
+    service, logged_failures
+):
+    numbers = LeaseRequestBatcher(service.context, "lease-renew")
+    numbers.enqueue(7, SimpleNamespace(callback=lambda _: 1 / 0))
+    other = numbers.request(7)
+    service.member.clock.advance(0)
+    assert logged_failures.pop().type is ZeroDivisionError
+    later = numbers.request(7)
+    service.member.clock.advance(0)
+    assert (other.result, later.result) == (0, 0)
 
 
 def test_keep_alive_on_the_leader_is_answered_within_the_same_reactor_iteration(
