@@ -13,7 +13,9 @@ FIELDS_MAX: Final = 1000
 """Maximum number of fields in a form or query string. etcd defines only 14."""
 # The bytes ``;``, ``%`` and ``+`` as integers. Searching a bytes object for an integer
 # is ten times faster than for a one-byte string.
-_SEMICOLON, _PERCENT, _PLUS = b";%+"
+_SEMICOLON: Final = ord(";")
+_PERCENT: Final = ord("%")
+_PLUS: Final = ord("+")
 _TOO_MANY = f"more than {FIELDS_MAX} fields"
 
 
