@@ -23,9 +23,9 @@ TOPICS = {
     "enable authentication": "access control|authentication",
     "mTLS": "TLS",
     "client certificate": "TLS|certificate",
-    "WAL": "WAL",
-    "fsync": "fsync",
-    "CPU": "CPU",
+    "WAL": "WAL|tuning",
+    "fsync": "fsync|tuning",
+    "CPU": "CPU|tuning",
     "Kubernetes": "Kubernetes",
     "twistd": "twistd",
 }
@@ -85,7 +85,9 @@ def test_documentation_search_ranks_an_option_or_error_first(browser, manual, qu
 @pytest.mark.parametrize("query", ["snapshot", "Raft", "admission"])
 def test_documentation_search_ranks_design_pages_last(browser, manual, query):
     results = search(browser, manual, query)
-    is_design = [link.startswith("design/") for _, link in results]
+    # Sphinx appends the index entries of options to the results, whatever their score.
+    links = [link for _, link in results if "#confval-" not in link]
+    is_design = [link.startswith("design/") for link in links]
 
     assert set(is_design) == {False, True}
     assert is_design == sorted(is_design)
