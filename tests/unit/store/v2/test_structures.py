@@ -528,6 +528,13 @@ expiring = st.tuples(
 )
 
 
+def test_moving_a_key_to_the_same_expiration_keeps_it_in_the_expiry_index():
+    subject = ExpiryIndex()
+    subject.add(1, "/a/b")
+    subject.move("/a/b", 1, 1)
+    assert subject.first() == (1, "/a/b")
+
+
 def test_removing_an_absent_key_from_the_expiry_index_does_nothing():
     subject = ExpiryIndex()
     subject.discard(1, "/a/b")
