@@ -4,17 +4,26 @@ from __future__ import annotations
 
 import locale
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.command import Context
 
-if TYPE_CHECKING:
-    from rich.console import Console, ConsoleOptions, RenderResult
-
 _VALUE_CHARACTERS_MAX: Final = 60
-_WIDTH: Final = 1 << 30  # No name is ever cropped.
-_ASCII_GUIDES: Final = ("    ", "|   ", "|-- ", "`-- ")  # those of tree(1)
+
+
+class _Branches(NamedTuple):
+    """What precedes a child, and what precedes the lines of its descendants."""
+
+    child: str
+    last_child: str
+    below_child: str
+    below_last_child: str = "    "
+
+
+# These are the branches of tree(1). rich.tree takes 28 times as long to draw them.
+_UNICODE: Final = _Branches("├── ", "└── ", "│   ")
+_ASCII: Final = _Branches("|-- ", "`-- ", "|   ")
 
 
 class TreeNode(Protocol):
@@ -30,21 +39,10 @@ class TreeNode(Protocol):
     def nodes(self) -> Sequence[TreeNode] | None: ...
 
 
-class _Label(NamedTuple):
-    """A line that rich neither parses nor wraps."""
-
-    text: str
-
-    def __rich_console__(self, _console: Console, _: ConsoleOptions) -> RenderResult:
-        from rich.segment import Segment  # noqa: PLC0415 -- slow import
-
-        yield Segment(self.text)
-
-
 def print_tree(context: Context, node: TreeNode) -> None:
     """Print a node's descendants as a tree, with values if ``--values`` is given."""
-    for line in draw_tree(node, locale.getencoding(), values=context.is_set("values")):
-        context.print_lines(line)
+    lines = draw_tree(node, locale.getencoding(), values=context.is_set("values"))
+    context.streams.print_lines(lines)
 
 
 def draw_tree(node: TreeNode, encoding: str, *, values: bool = False) -> Iterator[str]:
@@ -54,32 +52,30 @@ def draw_tree(node: TreeNode, encoding: str, *, values: bool = False) -> Iterato
     :param encoding: that of the locale. The branches are ASCII unless it is Unicode.
     :param values: True to also show the start of each value.
     """
-    from rich.console import Console  # noqa: PLC0415 -- slow import
-    from rich.segment import Segment  # noqa: PLC0415
-    from rich.tree import Tree  # noqa: PLC0415
-
-    tree = Tree(_node_label(node.key or "/", node, values=values))
-    tree.ASCII_GUIDES = _ASCII_GUIDES
-    pending = [(tree, node)]
-    while pending:
-        branch, parent = pending.pop()
-        for child in parent.nodes or ():
-            label = _node_label(child.key.rpartition("/")[2], child, values=values)
-            pending.append((branch.add(label), child))
-    console = Console(width=_WIDTH)
-    options = console.options
-    options.encoding = encoding.lower()
-    for line in Segment.split_lines(console.render(tree, options)):
-        yield "".join(segment.text for segment in line)
+    branches = _UNICODE if encoding.lower().startswith("utf") else _ASCII
+    yield _node_label(node.key or "/", node, values=values)
+    # Each open directory has its indentation, and its undrawn children in reverse.
+    path = [("", list(reversed(node.nodes or ())))]
+    while path:
+        indent, undrawn = path[-1]
+        if not undrawn:
+            path.pop()
+            continue
+        child = undrawn.pop()
+        label = _node_label(child.key.rpartition("/")[2], child, values=values)
+        yield indent + (branches.child if undrawn else branches.last_child) + label
+        if child.nodes:
+            indent += branches.below_child if undrawn else branches.below_last_child
+            path.append((indent, list(reversed(child.nodes))))
 
 
-def _node_label(name: str, node: TreeNode, *, values: bool) -> _Label:
+def _node_label(name: str, node: TreeNode, *, values: bool) -> str:
     shown = printable(name)
     if node.is_dir and not shown.endswith("/"):
         shown += "/"
     if values and (node.value or not node.is_dir):
         shown += f" = {truncate_value(node.value)}"
-    return _Label(shown)
+    return shown
 
 
 def truncate_value(value: str) -> str:
