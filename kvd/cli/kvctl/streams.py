@@ -12,7 +12,8 @@ import codecs
 import io
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from itertools import chain, islice
 from typing import BinaryIO, Final, NamedTuple, TextIO
 
 from kvd.base.gocompat.strings import printable
@@ -29,6 +30,7 @@ _NOT_A_BYTE: Final = re.compile("[\ud800-\udc7f\udd00-\udfff]")
 _UNSAFE_IN_TEXT: Final = (
     r"\r(?!\n)|[\0-\x08\v\f\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]"
 )
+_LINES_PER_WRITE: Final = 100
 
 
 def _encode_surrogates(error: UnicodeError) -> tuple[bytes, int]:
@@ -67,6 +69,15 @@ class Streams(NamedTuple):
             text = re.sub(_UNSAFE_IN_TEXT, lambda found: printable(found[0]), text)
         self.out.write(text)
 
+    def print_entries(self, entries: Iterable[Sequence[str]]) -> None:
+        """Write many entries. Each consists of any number of lines, and then a text."""
+        if not self.out.isatty():
+            self.print_lines(chain.from_iterable(entries))
+            return
+        for *lines, text in entries:
+            self.print_lines(lines)
+            self.print_text(text)
+
     def warn(self, *lines: str) -> None:
         """Write lines to standard error at once, after flushing standard output."""
         self.out.flush()
@@ -87,9 +98,9 @@ class Streams(NamedTuple):
 
 
 def _write_lines(stream: TextIO, lines: Iterable[str]) -> None:
-    if stream.isatty():
-        lines = map(_escape_line, lines)
-    stream.writelines(f"{line}\n" for line in lines)
+    unwritten = map(_escape_line, lines) if stream.isatty() else iter(lines)
+    while batch := list(islice(unwritten, _LINES_PER_WRITE)):
+        stream.write("\n".join(batch) + "\n")
 
 
 def _escape_line(line: str) -> str:

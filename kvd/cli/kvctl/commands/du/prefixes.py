@@ -38,11 +38,17 @@ class Usage(NamedTuple):
 
     def is_heavy(self, total: Usage) -> bool:
         """Return whether this exceeds ``SHARE_MIN`` of the total in any respect."""
-        return (
-            self.size_bytes > SHARE_MIN * total.size_bytes
-            or self.keys > SHARE_MIN * total.keys
-            or self.writes > SHARE_MIN * total.writes
-        )
+        return _is_heavy(self[1:], *total[1:])
+
+
+def _is_heavy(used: tuple[int, int, int], size: int, keys: int, writes: int) -> bool:
+    """Return whether a size, key count or write count is heavy among these totals."""
+    used_size, used_keys, used_writes = used
+    return (
+        used_size > SHARE_MIN * size
+        or used_keys > SHARE_MIN * keys
+        or used_writes > SHARE_MIN * writes
+    )
 
 
 class Row(NamedTuple):
@@ -50,13 +56,6 @@ class Row(NamedTuple):
 
     depth: int
     usage: Usage
-
-
-class _OpenNode(NamedTuple):
-    """A node on the current path: its prefix's length, and the totals before it."""
-
-    length: int
-    before: Usage
 
 
 class _Node(NamedTuple):
@@ -88,49 +87,44 @@ def _contains(outer: Usage, inner: Usage) -> bool:
 
 
 def _common_prefix_length(first: bytes, second: bytes) -> int:
-    for index, (left, right) in enumerate(zip(first, second, strict=False)):
-        if left != right:
-            return index
-    return min(len(first), len(second))
+    length = min(len(first), len(second))
+    difference = int.from_bytes(first[:length]) ^ int.from_bytes(second[:length])
+    return length - (difference.bit_length() + 7) // 8
 
 
 def _find_heavy_nodes(keys: Iterable[Usage]) -> tuple[Usage, list[Usage]]:
     """Return the total, and the heavy nodes of the radix tree, including its leaves."""
-    total, last = Usage(b"", 0, 0), b""
-    path = [_OpenNode(0, total)]
+    # Each node on the path has its prefix's length, and the three totals before it.
+    # With named tuples for these, the walk would take three times as long.
+    path = [(0, 0, 0, 0)]
+    size = count = writes = 0
+    last = b""
     candidates: list[Usage] = []
     prune_at = _CANDIDATES_MIN
-    for key in chain(keys, [total]):  # The empty key at the end leaves every node.
-        is_cut = len(key.prefix) > PREFIX_BYTES_MAX
-        name = key.prefix[:PREFIX_BYTES_MAX] + (b"..." if is_cut else b"")
+    # The empty key at the end leaves every node.
+    for name, key_size, key_count, key_writes in chain(keys, [Usage(b"", 0, 0)]):
+        if is_cut := len(name) > PREFIX_BYTES_MAX:
+            name = name[:PREFIX_BYTES_MAX] + b"..."  # noqa: PLW2901
         # Keys that differ only after the cut stay in one leaf.
         is_same_leaf = is_cut and name == last
         shared = _common_prefix_length(last, name) + is_same_leaf
-        while path[-1].length > shared:
-            length, before = path.pop()
-            if path[-1].length < shared:  # The new key splits an edge.
-                path.append(_OpenNode(shared, before))
-            usage = Usage(
-                last[:length],
-                total.size_bytes - before.size_bytes,
-                total.keys - before.keys,
-                total.writes - before.writes,
-            )
-            if usage.is_heavy(total):
-                candidates.append(usage)
+        while path[-1][0] > shared:
+            length, size_before, count_before, writes_before = path.pop()
+            if path[-1][0] < shared:  # The new key splits an edge.
+                path.append((shared, size_before, count_before, writes_before))
+            used = size - size_before, count - count_before, writes - writes_before
+            if _is_heavy(used, size, count, writes):
+                candidates.append(Usage(last[:length], *used))
         if len(candidates) >= prune_at:
+            total = Usage(b"", size, count, writes)
             candidates = [usage for usage in candidates if usage.is_heavy(total)]
             prune_at = 2 * len(candidates) + _CANDIDATES_MIN
         # A leaf is one byte longer than its key, to differ from that key as a prefix.
         if not is_same_leaf:
-            path.append(_OpenNode(len(name) + 1, total))
+            path.append((len(name) + 1, size, count, writes))
         last = name
-        total = Usage(
-            b"",
-            total.size_bytes + key.size_bytes,
-            total.keys + key.keys,
-            total.writes + key.writes,
-        )
+        size, count, writes = size + key_size, count + key_count, writes + key_writes
+    total = Usage(b"", size, count, writes)
     return total, [usage for usage in candidates if usage.is_heavy(total)]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from base64 import b64decode
+from binascii import a2b_base64
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
@@ -135,15 +136,15 @@ def get(context: Context) -> None:
         "keys_only": context.is_set("keys-only"),
     }
     gateway = connect_gateway(context)
-    response = gateway.call("kv/range", message, reads=True)
+    is_json = context.output == "json"
+    response = gateway.call("kv/range", message, reads=True, raw=not is_json)
     kvs = response.get("kvs", ())
-    if context.output == "json":
+    if is_json:
         context.print_json(response)
+    elif context.is_set("print-value-only"):
+        context.streams.print_entries((key_and_value(kv)[1],) for kv in kvs)
     else:
-        for kv in kvs:
-            if not context.is_set("print-value-only"):
-                context.print_lines(decode_base64_text(kv["key"]))
-            context.print_text(decode_base64_text(kv.get("value", "")))
+        context.streams.print_entries(map(key_and_value, kvs))
     if not kvs and not message["range_end"]:
         hint = missing_key_hint(context, gateway.cluster, context.args[0])
         if hint:
@@ -254,6 +255,11 @@ def usage_error(text: str) -> CommandError:
     return CommandError(text, V3_BAD_ARGUMENTS)
 
 
+def key_and_value(kv: Message) -> tuple[str, str]:
+    """Decode a gateway's ``KeyValue`` message to text."""
+    return decode_base64_text(kv["key"]), decode_base64_text(kv.get("value", ""))
+
+
 def decode_base64_text(field: str) -> str:
     """Decode a base64 key or value from a gateway message to text."""
-    return b64decode(field).decode("utf-8", "surrogateescape")
+    return a2b_base64(field).decode("utf-8", "surrogateescape")

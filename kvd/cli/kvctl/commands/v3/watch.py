@@ -18,10 +18,7 @@ from kvd.cli.kvctl.apis.gateway import (
     prefix_range_end,
 )
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.commands.v3.keys import (
-    decode_base64_text,
-    usage_error,
-)
+from kvd.cli.kvctl.commands.v3.keys import key_and_value, usage_error
 from kvd.cli.kvctl.errors import (
     CommandError,
     EndpointFailed,
@@ -56,7 +53,11 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
     while True:
         try:
             stream = gateway.call(
-                "watch", {"create_request": request}, reads=True, streamed=True
+                "watch",
+                {"create_request": request},
+                reads=True,
+                streamed=True,
+                raw=context.output != "json",
             )
         except CommandError as failure:
             if not has_started or failure.__cause__ is None:
@@ -73,9 +74,10 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
                         _run_for_events(context, response)
                     events = response.get("events")
                     if events:
-                        request["start_revision"] = events[-1]["kv"]["mod_revision"] + 1
+                        printed = int(events[-1]["kv"]["mod_revision"])
+                        request["start_revision"] = printed + 1
                     elif not (request["start_revision"] and response.get("created")):
-                        known = response["header"]["revision"] + 1
+                        known = int(response["header"]["revision"]) + 1
                         request["start_revision"] = max(known, context.int_flag("rev"))
         pause(1)
 
@@ -128,12 +130,12 @@ def _print_events(context: Context, response: Message) -> None:
     :raises CommandError: if the server canceled the watch.
     """
     events = response.get("events", [])
-    canceled, compacted = response.get("canceled"), response.get("compact_revision", 0)
+    canceled = response.get("canceled")
+    compacted = int(response.get("compact_revision", 0))
     if context.output != "json":
-        for event in events:
-            kv = event["kv"]
-            context.print_lines(event.get("type", "PUT"), decode_base64_text(kv["key"]))
-            context.print_text(decode_base64_text(kv.get("value", "")))
+        context.streams.print_entries(
+            (event.get("type", "PUT"), *key_and_value(event["kv"])) for event in events
+        )
     elif events or canceled:
         numbered = [{**it, "type": 1} if "type" in it else it for it in events]
         document = {"Header": response["header"], "Events": numbered}

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
+from base64 import b64decode, b64encode
+from bisect import bisect_left
+from types import SimpleNamespace
 
 import pytest
 
@@ -27,7 +29,7 @@ class PagingGateway:
         self.kvs = kvs(*keys)
         self.sent = []
 
-    def call(self, method, message, *, reads):
+    def call(self, method, message, *, reads, raw):
         assert (method, reads) == ("kv/range", True)
         self.sent.append((message["key"], message["revision"]))
         found = self.kvs[len(self.sent) - 1]
@@ -41,12 +43,32 @@ def test_paged_listing_reads_every_page_at_the_revision_of_the_first_page():
     assert pages.sent == [(b"/", 0), (b"/a\0", 7), (b"/b\0", 7)]
 
 
+def test_pages_are_small_only_while_most_of_their_keys_are_skipped():
+    skipped = [f"/{name}/{number:04}" for name in "abc" for number in range(2000)]
+    keys = skipped + [f"/d{number:04}" for number in range(1500)]
+    limits = []
+
+    def call(_method, message, **_options):
+        limits.append(message["limit"])
+        rest = keys[bisect_left(keys, message["key"].decode()) :]
+        page = kvs(*rest[: message["limit"]])
+        return {"header": {"revision": "1"}, "kvs": page, "more": len(page) < len(rest)}
+
+    def next_key(key):
+        return prefix_range_end(key[:3]) if key[2:3] == b"/" else key + b"\0"
+
+    gateway = SimpleNamespace(call=call)
+    found = list(scan_prefix(gateway, b"/", values=False, next_key=next_key))
+    assert limits == [1000, 100, 100, 100, 1000, 1000]
+    assert [b64decode(kv["key"]).decode() for kv in found[-1500:]] == keys[-1500:]
+
+
 def test_paged_listing_continues_at_the_latest_revision_after_a_compaction():
     class CompactingGateway(PagingGateway):
-        def call(self, method, message, *, reads):
+        def call(self, method, message, *, reads, raw):
             if message["revision"] == 7:
                 raise CommandError("gone", causes=[ErrorKind.COMPACTED])
-            return super().call(method, message, reads=reads)
+            return super().call(method, message, reads=reads, raw=raw)
 
     pages = CompactingGateway("/a", "/b", "/c")
     assert list(scan_prefix(pages, b"/", values=True)) == pages.kvs
