@@ -52,10 +52,10 @@ def run(context: Context) -> None:
 def _print_json(context: Context, plan: Plan) -> None:
     changes = []
     for change in plan.changes:
-        fields = encode_bytes_field("key", change.key)
+        fields: dict[str, object] = dict([encode_bytes_field("key", change.key)])
         for name, value in (("old", change.old), ("new", change.new)):
             if context.is_set("diff") and value is not None:
-                fields |= encode_bytes_field(name, value)
+                fields.update([encode_bytes_field(name, value)])
         changes.append({"action": change.action.name.lower(), **fields})
     context.print_json(
         {
