@@ -318,6 +318,20 @@ class V3Store:
         )
         return None if done.succeeded else _kv_to_record(done.results[0].kvs[0])
 
+    async def create_all(self, records: Sequence[Record]) -> bool:
+        """
+        Create keys without leases in one transaction, unless any of them exists.
+
+        :return: whether they were created.
+        :raises ClientError: after the first failure, without waiting for the cluster.
+        """
+        done = await self._clients.v3.txn(
+            when=[absent(record.key) for record in records],
+            then=[Put(record.key, record.value or b"") for record in records],
+            idempotent=True,
+        )
+        return done.succeeded
+
     async def replace(self, record: Record, _existing: Record) -> None:
         """Overwrite an existing key."""
         put = Put(record.key, record.value or b"", lease=record.lease)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import hashlib
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
-from typing import Final
+from typing import Final, TypeAlias
 
 import attrs
 
@@ -20,11 +20,17 @@ from kvd.cli.kvctl.transfer.clients import ClusterClients, run_concurrently
 from kvd.cli.kvctl.transfer.records import Header, Record
 from kvd.cli.kvctl.transfer.v2_store import V2Store
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
-from kvd.client import ClientError
+from kvd.client import ClientError, NoResponse, RequestRejected
 from kvd.client.v2 import NotADirectory, NotAFile
 
 NOTES_MAX: Final = 20
 _IN_ORDER_KEY: Final = re.compile(rb".*/([0-9]{20})/?", re.DOTALL)
+# These fit the default limits of kvd and etcd: 128 operations, and 1.5 MiB.
+_BATCH_KEYS_MAX: Final = 128
+_BATCH_BYTES_MAX: Final = 256 << 10
+
+_Line: TypeAlias = tuple[int, Record]
+"""A record and its line number."""
 
 
 class ImportOutcome(Enum):
@@ -49,6 +55,22 @@ class _FileLeases(LeaseMirror):
         return max(1, self.ttls[lease_id])
 
 
+def _split(
+    lines: Iterable[_Line], keys_max: int, keys_min: int = 1
+) -> Iterator[list[_Line]]:
+    """Split lines into batches, which exceed the limits only to reach ``keys_min``."""
+    batch: list[_Line] = []
+    size = 0
+    for number, record in lines:
+        size += record.size_bytes
+        is_full = len(batch) >= keys_max or size > _BATCH_BYTES_MAX
+        if is_full and len(batch) >= keys_min:
+            yield batch
+            batch, size = [], record.size_bytes
+        batch.append((number, record))
+    yield batch
+
+
 @attrs.define(eq=False, kw_only=True)
 class Importer:
     """
@@ -70,6 +92,7 @@ class Importer:
     _dry: bool = False
     counts: Counter[ImportOutcome] = attrs.field(factory=Counter, init=False)
     notes: list[str] = attrs.field(factory=list, init=False)
+    _batch_keys_max: int = attrs.field(default=_BATCH_KEYS_MAX, init=False)
     _leases: _FileLeases = attrs.field(init=False)
     _store: V2Store | V3Store = attrs.field(init=False)
 
@@ -78,7 +101,7 @@ class Importer:
         is_v2 = self._header.api == "2"
         self._store = V2Store(clients) if is_v2 else V3Store(clients, self._leases)
 
-    async def keep_queue_order(self, records: Iterable[tuple[int, Record]]) -> None:
+    async def keep_queue_order(self, records: Iterable[_Line]) -> None:
         """
         Ensure that new in-order v2 keys will sort after those among ``records``.
 
@@ -104,7 +127,7 @@ class Importer:
 
     async def run(
         self,
-        records: Iterable[tuple[int, Record]],
+        records: Iterable[_Line],
         *,
         jobs: int,
         ordered: bool,
@@ -113,13 +136,57 @@ class Importer:
         """
         Import all records. Writes in flight are always awaited, even after an error.
 
-        :param records: pairs of line number and record.
         :param jobs: the maximum number of concurrent writes.
         :param ordered: True to write a key only after the older keys that precede it.
         :param advance: called with the number of completed records.
         :raises CommandError: if a record conflicts with a key, or cannot be written.
         """
-        group: list[tuple[int, Record]] = []
+        store = self._store
+        if ordered or self._dry or isinstance(store, V2Store):
+            await self._import_singly(records, jobs, advance, ordered=ordered)
+            return
+        for window in _split(records, _BATCH_KEYS_MAX, keys_min=jobs):
+            others = await self._create_in_batches(store, window, jobs)
+            await self._import_singly(others, jobs, advance, ordered=False)
+            advance(self.counts.total())
+
+    async def _create_in_batches(
+        self, store: V3Store, lines: list[_Line], jobs: int
+    ) -> list[_Line]:
+        """
+        Create new keys with few transactions, and return the lines that remain.
+
+        This is only a shortcut. If a batch fails for any reason, importing its lines
+        singly handles existing keys, waits for the cluster, or names the faulty line.
+        """
+        remaining = dict(lines)
+
+        async def create(batch: list[_Line]) -> None:
+            try:
+                if await store.create_all([self._translate(it) for _, it in batch]):
+                    self.counts[ImportOutcome.CREATED] += len(batch)
+                    for number, _ in batch:
+                        del remaining[number]
+            except ClientError as error:
+                is_rejected = isinstance(error, RequestRejected)
+                if is_rejected and not isinstance(error, NoResponse):
+                    # The cluster may have lower limits than the default ones.
+                    self._batch_keys_max = min(self._batch_keys_max, len(batch) // 2)
+
+        plain = [(n, it) for n, it in lines if it.is_permanent and not it.lossy]
+        batches = [it for it in _split(plain, self._batch_keys_max) if len(it) > 1]
+        await run_concurrently(batches, create, jobs)
+        return list(remaining.items())
+
+    async def _import_singly(
+        self,
+        records: Iterable[_Line],
+        jobs: int,
+        advance: Callable[[int], object],
+        *,
+        ordered: bool,
+    ) -> None:
+        group: list[_Line] = []
         previous = Record(b"", None)
         for number, record in records:
             is_newer = record.revisions.created != previous.revisions.created
@@ -133,7 +200,7 @@ class Importer:
             previous = record
         await run_concurrently(group, self._import_line, jobs)
 
-    async def _import_line(self, line: tuple[int, Record]) -> None:
+    async def _import_line(self, line: _Line) -> None:
         number, record = line
         record = self._translate(record)
         where = printable(f"line {number}: {record.key.decode(errors='replace')}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 
 import pytest
@@ -11,6 +12,7 @@ from kvd.cli.kvctl.commands.import_.importer import NOTES_MAX
 from kvd.cli.kvctl.transfer.records import Record, Revisions
 from kvd.client import RequestRejected
 from kvd.client.v2 import Client
+from kvd.client.v3 import Client as V3Client
 from kvd.client.v3 import prefix
 from tests.unit.cli.kvctl.transfer.files import (
     export_file,
@@ -264,6 +266,83 @@ def test_unordered_keys_are_written_concurrently_up_to_the_job_limit(transfers):
     transfers.run("import - --jobs 2", export_file(*records))
     nodes = sorted(transfers.node("/p").nodes, key=lambda node: node.created_index)
     assert [node.name for node in nodes] == ["b", "a", "c"]
+
+
+MANY = [Record(b"/p/%03d" % n, b"new", revisions=Revisions(n + 1)) for n in range(300)]
+
+
+def import_unordered(transfers, records, flags=""):
+    file = export_file(*records, api="3")
+    return transfers.run(f"--api 3 import - --unordered {flags}", file)
+
+
+def txn_sizes(transfers):
+    bodies = (it.body for it in transfers.sent if it.target.endswith("/txn"))
+    return [len(json.loads(body)["success"]) for body in bodies]
+
+
+def test_unordered_v3_keys_are_created_in_few_transactions(transfers):
+    result = import_unordered(transfers, MANY)
+    assert result[:3] == (0, "300 created; 300 in the file\n", "")
+    assert txn_sizes(transfers) == [128, 128, 44]
+    assert transfers.v3_values() == {it.key: it.value for it in MANY}
+
+
+def test_ordered_v3_keys_each_get_their_own_revision(transfers):
+    assert (
+        transfers.run("--api 3 import -", export_file(*MANY[:5], api="3")).status == 0
+    )
+    assert txn_sizes(transfers) == [1] * 5
+
+
+@pytest.mark.parametrize(
+    ("flags", "summary", "value"),
+    [
+        ("", "14 created, 1 unchanged, 1 in conflict", b"old"),
+        ("--skip", "298 created, 1 unchanged, 1 skipped", b"old"),
+        ("--overwrite", "298 created, 1 replaced, 1 unchanged", b"new"),
+    ],
+)
+def test_existing_keys_in_a_batch_follow_the_policy(transfers, flags, summary, value):
+    for key, existing in ((b"/p/003", b"old"), (b"/p/004", b"new")):
+        transfers.result_of(transfers.v3.put(key, existing))
+    result = import_unordered(transfers, MANY, flags)
+    assert result.out == f"{summary}; 300 in the file\n"
+    assert ("line 5: /p/003 already exists" in result.err) == (not flags)
+    assert transfers.v3_values()[b"/p/003"] == value
+
+
+def test_leased_lossy_and_large_records_stay_out_of_batches(transfers):
+    records = [
+        *MANY[:3],
+        Record(b"/p/leased", b"", lease=42, ttl=50),
+        Record(b"/p/lossy", b"", lossy=True),
+        *(Record(b"/p/large%d" % n, b"x" * 300_000) for n in range(2)),
+    ]
+    result = import_unordered(transfers, records)
+    assert result.out == "6 created, 1 left out; 7 in the file\n"
+    assert txn_sizes(transfers) == [3, 1, 1, 1]
+    assert [kv.key for kv in v3_keys(transfers) if kv.lease] == [b"/p/leased"]
+
+
+def test_batches_shrink_to_what_the_cluster_accepts(transfers, monkeypatch):
+    txn = V3Client.txn
+
+    def limited_txn(client, *, then, **others):
+        if len(then) > 40:
+            return fail(RequestRejected(400, "too many operations in txn request"))
+        return txn(client, then=then, **others)
+
+    monkeypatch.setattr(V3Client, "txn", limited_txn)
+    assert import_unordered(transfers, MANY).out == "300 created; 300 in the file\n"
+    assert txn_sizes(transfers) == [1] * 256 + [32, 12]
+
+
+def test_unordered_import_names_the_line_at_which_the_cluster_was_lost(transfers):
+    transfers.member.stop()
+    result = import_unordered(transfers, MANY)
+    assert result.status == 4
+    assert f"line 2: /p/000: {transfers.member.url}: " in result.err
 
 
 def test_directory_with_a_ttl_is_written_before_its_contents(transfers):
