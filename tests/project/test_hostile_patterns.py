@@ -59,7 +59,7 @@ WORST = {
         fill("1"),
         fill("-", "!", "1"),
     ],
-    "kvd.features.backup.restore.load._HEADER": [fill("1", begin="kvd-backup 1 ")],
+    "kvd.features.backup.restore.source._HEADER": [fill("1", begin="kvd-backup 1 ")],
     "kvd.features.backup.archive.stores._URL": [
         option("/a", "?"),
         b"s3://" + option("a/", "?"),

@@ -26,7 +26,8 @@ from kvd.features.backup.archive.schedule import HEARTBEAT_SECONDS
 from kvd.features.backup.archive.stores import DirectoryStore, ObjectStore, open_store
 from kvd.features.backup.archive.timelines import archive_exists
 from kvd.features.backup.archive.uploader import Uploader
-from kvd.features.backup.restore.load import Source, create_data_dir, load_backup
+from kvd.features.backup.restore.load import create_data_dir, load_backup
+from kvd.features.backup.restore.source import Source
 from kvd.replica.storage.data_dir import storage_error_from, take_lock
 from kvd.replica.storage.worker import ThreadWorker
 

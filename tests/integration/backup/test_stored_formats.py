@@ -14,7 +14,8 @@ import pytest
 
 from kvd.cli import restore
 from kvd.cli.kvctl import program
-from kvd.features.backup.restore.load import Source, load_backup
+from kvd.features.backup.restore.load import load_backup
+from kvd.features.backup.restore.source import Source
 from tests.integration.backup.record_commit import (
     DATA,
     EVERYTHING,

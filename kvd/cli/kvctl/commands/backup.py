@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from functools import cache, partial
 from itertools import takewhile
 from os.path import exists, isfile, islink
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import attrs
 
@@ -33,7 +33,6 @@ from kvd.features.backup.archive.planner import (
     Catalog,
     RecoveryTarget,
 )
-from kvd.features.backup.archive.replay import Progress, Restored, restore
 from kvd.features.backup.archive.retries import RetryingStore
 from kvd.features.backup.archive.stores import ObjectStore
 from kvd.features.backup.archive.timelines import (
@@ -45,14 +44,14 @@ from kvd.features.backup.archive.timelines import (
     save_snapshot,
     timeline_names,
 )
-from kvd.features.backup.restore.load import (
-    LoadedBackup,
-    Source,
-    encode_saved_backup,
-    load_backup,
-)
+from kvd.features.backup.restore.source import Source, encode_saved_backup
 from kvd.replica.apply.sections import SectionReader
 from kvd.store.state_machine import run_to_completion
+
+# These import both stores, which would double the CPU time of saving a small backup.
+if TYPE_CHECKING:
+    from kvd.features.backup.archive.replay import Progress, Restored
+    from kvd.features.backup.restore.load import LoadedBackup
 
 CATCH_UP_SECONDS: Final = 15
 """How long ``verify`` waits for the backup archive to catch up with the cluster."""
@@ -275,6 +274,8 @@ def _compare_with_cluster(context: Context, store: RetryingStore) -> None:
 def _restore(
     context: Context, store: RetryingStore, target: RecoveryTarget, timeline: str = ""
 ) -> Restored:
+    from kvd.features.backup.archive.replay import restore  # noqa: PLC0415 -- slow
+
     with progress_bar(context, timeline or "replaying", None) as progress:
         replay = partial(restore, store, target, timeline, progress)
         return store.confirm_corruption(replay)
@@ -300,6 +301,8 @@ def source_from_flags(context: Context, location: str) -> Source:
 
 def load(context: Context, source: Source) -> LoadedBackup:
     """Run :func:`load_backup` with a progress bar, and print its warnings."""
+    from kvd.features.backup.restore.load import load_backup  # noqa: PLC0415 -- slow
+
     with progress_bar(context, "loading", None) as progress:
         is_shown = context.streams.err.isatty()
         backup = load_backup(source, progress if is_shown else _log_progress(context))

@@ -7,15 +7,13 @@ See ``docs/design/backup.rst``. All functions block.
 from __future__ import annotations
 
 import os
-import re
 import secrets
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from itertools import chain
 from typing import BinaryIO, Final
-from zlib import crc32
 
 import attrs
 
@@ -24,12 +22,10 @@ from kvd.bootstrap.disaster_recovery.high_water import HighWaterMark
 from kvd.errors import ArchiveError, StorageError
 from kvd.features.backup.archive.encryption import (
     BLOCK_BYTES,
-    BackupKey,
-    EncryptingStore,
     check_key,
     read_key_id,
 )
-from kvd.features.backup.archive.planner import LATEST, RecoveryTarget
+from kvd.features.backup.archive.planner import LATEST
 from kvd.features.backup.archive.replay import (
     Progress,
     ReplayedState,
@@ -37,9 +33,7 @@ from kvd.features.backup.archive.replay import (
     with_progress,
 )
 from kvd.features.backup.archive.retries import RetryingStore
-from kvd.features.backup.archive.stores import open_store
-from kvd.features.backup.archive.timelines import archive_exists, format_time
-from kvd.features.backup.archive.version_1 import Version1Adapter
+from kvd.features.backup.archive.timelines import format_time
 from kvd.features.backup.directory.data_dir_copy import create_data_dir_from_snapshot
 from kvd.features.backup.directory.origin import Origin, describe_origin, read_origin
 from kvd.features.backup.restore.etcd_snapshot import load_etcd_snapshot
@@ -48,6 +42,7 @@ from kvd.features.backup.restore.new_cluster import (
     raise_to_shared_ceiling,
     replace_members,
 )
+from kvd.features.backup.restore.source import SAVED, Source, split_header
 from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.storage.contents import DataDirContents, read_contents
 from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
@@ -56,58 +51,7 @@ from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.tree import Directory, Node, expand_directory_chain
 
-_SAVED: Final = b"kvd-backup "
-_HEADER: Final = re.compile(rb"kvd-backup 1 (\d{1,20}) \w{8}\n")
 _ENTRIES_PER_CLEANUP: Final = 1000
-
-
-@attrs.frozen
-class Source:
-    """
-    A backup, and how to read it.
-
-    :ivar location: the URL or directory of an archive, a file from ``kvctl backup
-        save``, a directory from ``kvd backup``, a data directory, or an etcd snapshot.
-    :ivar key: required for an encrypted backup, and rejected for any other.
-    :ivar target: the point to restore from an archive.
-    :ivar timeline: the only timeline of an archive to consider, or empty for all.
-    :ivar wal_dir: the separate WAL directory of a backup directory, if it has one.
-    :ivar skip_checksum: accept an etcd snapshot whose checksum is missing or wrong.
-    :ivar notify: called from any thread with a line, while an archive is being retried.
-    """
-
-    location: str
-    key: BackupKey | None = None
-    target: RecoveryTarget = LATEST
-    timeline: str = ""
-    wal_dir: str = ""
-    skip_checksum: bool = False
-    notify: Callable[[str], object] = lambda _: None
-
-    def open_archive(self) -> RetryingStore | None:
-        """
-        Return the archive at this location, or None for another kind of backup.
-
-        :raises ArchiveError: the URL is invalid, or the directory holds no backup.
-        """
-        path = self.location
-        if "://" in path:
-            return self._open(path)
-        # A directory that cannot be searched gets its error from the data's reader.
-        is_searchable = os.path.isdir(path) and os.access(path, os.X_OK)
-        if not is_searchable or os.path.exists(f"{path}/member"):
-            return None
-        store = self._open(f"file://{os.path.abspath(path)}/")
-        if not archive_exists(store):
-            raise ArchiveError(
-                f"{path} is not a backup or an archive; if it holds several backups, "
-                "name one of them"
-            )
-        return store
-
-    def _open(self, url: str) -> RetryingStore:
-        store = EncryptingStore(open_store(url), self.key)
-        return RetryingStore(Version1Adapter(store), self.notify)
 
 
 @attrs.frozen
@@ -239,30 +183,15 @@ def _load_file(file: BinaryIO, source: Source) -> LoadedBackup:
         chunks = source.key.decrypt(file.read)
     if not (first := next(chunks, b"")):
         raise StorageError("the file is empty")
-    if not first.startswith(_SAVED):
+    if not first.startswith(SAVED):
         state, notes = load_etcd_snapshot(file, skip_checksum=source.skip_checksum)
         mark = HighWaterMark.from_file(source.location)
         return LoadedBackup(state, mark, "the etcd snapshot", notes)
-    header = _HEADER.match(first)
-    if header is None or header[0] != _encode_header(time_ns := int(header[1])):
-        raise StorageError("the backup is corrupt, or from a newer kvd release")
+    time_ns, rest = split_header(first)
     state = ReplayedState()
-    state.load_snapshot(chain([first[header.end() :]], chunks))
+    state.load_snapshot(chain([rest], chunks))
     origin = f"the saved backup of {format_time(time_ns)}"
     return LoadedBackup(state, HighWaterMark(time_ns=time_ns), origin)
-
-
-def encode_saved_backup(
-    snapshot: Iterable[bytes], time_ns: int, key: BackupKey | None
-) -> Iterator[bytes]:
-    """Yield the content of a backup file, for a snapshot taken at ``time_ns``."""
-    chunks = chain([_encode_header(time_ns)], snapshot)
-    return chunks if key is None else key.encrypt(chunks)
-
-
-def _encode_header(time_ns: int) -> bytes:
-    fields = b"%b1 %d" % (_SAVED, time_ns)
-    return b"%b %08x\n" % (fields, crc32(fields))
 
 
 def create_data_dir(

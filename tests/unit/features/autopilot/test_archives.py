@@ -75,7 +75,9 @@ def restarted(tmp_path, monkeypatch, start, store):
     worker = SimpleNamespace(call=maybeDeferred, stop=lambda: None)
     monkeypatch.setattr(archives, "ThreadWorker", lambda *_, **__: worker)
     monkeypatch.setattr(archives, "open_store", lambda _: store)
-    monkeypatch.setattr("kvd.features.backup.restore.load.open_store", lambda _: store)
+    monkeypatch.setattr(
+        "kvd.features.backup.restore.source.open_store", lambda _: store
+    )
     key_file = tmp_path / "key"
     key_file.write_text("ab" * 32)
     live = start(backup_key_file=str(key_file))

@@ -38,7 +38,9 @@ def live(start, store, monkeypatch):
         return SimpleNamespace(status=200, lines=iter(lines))
 
     monkeypatch.setattr(Context, "connect", lambda *_, **__: SimpleNamespace(send=send))
-    monkeypatch.setattr("kvd.features.backup.restore.load.open_store", lambda _: store)
+    monkeypatch.setattr(
+        "kvd.features.backup.restore.source.open_store", lambda _: store
+    )
     monkeypatch.setattr(
         backup, "time", SimpleNamespace(sleep=live.advance, monotonic=lambda: 0)
     )

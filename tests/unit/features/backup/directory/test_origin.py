@@ -6,7 +6,8 @@ import pytest
 
 from kvd.cli import backup
 from kvd.cli.kvctl.streams import Streams
-from kvd.features.backup.restore.load import Source, load_backup
+from kvd.features.backup.restore.load import load_backup
+from kvd.features.backup.restore.source import Source
 from kvd.replica.apply.request import (
     NO_REQUEST,
     EntryRequest,

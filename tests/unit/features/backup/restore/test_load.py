@@ -7,7 +7,8 @@ import pytest
 
 from kvd.cli import restore
 from kvd.features.backup.archive.encryption import load_key
-from kvd.features.backup.restore.load import Source, load_backup
+from kvd.features.backup.restore.load import load_backup
+from kvd.features.backup.restore.source import Source
 from tests.unit.bootstrap.disaster_recovery.revision_bump_helpers import post, write
 from tests.unit.cli.restore_helpers import DATA
 from tests.unit.features.backup.commands_helpers import URL, capture, kvctl, live

@@ -5,7 +5,8 @@ import hashlib
 import pytest
 
 from kvd.errors import StorageError
-from kvd.features.backup.restore.load import Source, load_backup
+from kvd.features.backup.restore.load import load_backup
+from kvd.features.backup.restore.source import Source
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.bbolt.bolt_reader import BoltReader
 from kvd.store.bbolt.v2_bucket import BUCKET
