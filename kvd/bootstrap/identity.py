@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING
 
 import attrs
 
@@ -18,13 +19,15 @@ from kvd.raft.messages import (
 )
 from kvd.replica.apply.request import NO_REQUEST, add_request_id_to_change
 from kvd.replica.storage.data_dir import Identity
-from kvd.replica.storage.persistence import Storage
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import (
     MemberRecord,
     derive_cluster_id,
     derive_member_id,
 )
+
+if TYPE_CHECKING:  # It imports Twisted, which kvd restore does not need.
+    from kvd.replica.storage.persistence import Storage
 
 CLUSTER_VERSION = "3.4.0"
 

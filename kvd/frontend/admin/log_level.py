@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvd.base.gocompat import json_struct
-from kvd.base.process.logs import ETCD_LEVELS
+from kvd.config.values import ETCD_LEVELS
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import Request, Response

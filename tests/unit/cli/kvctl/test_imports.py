@@ -63,6 +63,31 @@ def test_only_render_imports_jinja2():
     assert "twisted" in loaded and "jinja2" not in loaded
 
 
+@pytest.mark.parametrize(
+    ("module", "unneeded"),
+    [
+        ("kvd.cli.backup", {"twisted", "OpenSSL"}),
+        ("kvd.cli.restore", {"twisted", "OpenSSL"}),
+        ("kvd.cli.kvctl.commands.backup", {"twisted", "google.protobuf"}),
+    ],
+)
+def test_backup_commands_avoid_slow_imports(module, unneeded):
+    program = f"import sys, {module}; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True)
+    assert not unneeded & set(loaded.split())
+
+
+def test_commands_run_with_the_garbage_collector_on():
+    program = """
+import gc
+from kvd.cli.kvctl import __main__, program
+program.print_help = lambda _: print(gc.isenabled())
+__main__.main()
+"""
+    line = [sys.executable, "-c", program, "help"]
+    assert subprocess.check_output(line, text=True) == "True\n"
+
+
 def test_modules_on_the_list_of_slow_imports_exist_and_can_be_imported():
     for name in HEAVY:
         importlib.import_module(name)
