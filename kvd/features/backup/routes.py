@@ -7,13 +7,13 @@ A response consists of lines: a JSON header, the data in base64, and ``end``.
 from __future__ import annotations
 
 import json
-from base64 import b64encode
 from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
 import attrs
+from pybase64 import b64encode
 from twisted.internet.defer import Deferred
 
 from kvd.errors import ArchiveError, Incident, SpoolAborted, Unavailable

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import time
-from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache, partial
@@ -18,6 +17,7 @@ from os.path import exists, isfile, islink
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import attrs
+from pybase64 import b64decode
 
 from kvd.base.atomic_file import atomic_writer
 from kvd.base.disk import RealDisk

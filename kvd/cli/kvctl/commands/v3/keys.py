@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import time
-from base64 import b64decode
-from binascii import a2b_base64
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
+
+from pybase64 import b64decode
 
 from kvd.cli.kvctl.apis.gateway import (
     BlockingGatewayClient,
@@ -262,4 +262,4 @@ def key_and_value(kv: Message) -> tuple[str, str]:
 
 def decode_base64_text(field: str) -> str:
     """Decode a base64 key or value from a gateway message to text."""
-    return a2b_base64(field).decode("utf-8", "surrogateescape")
+    return b64decode(field).decode("utf-8", "surrogateescape")
