@@ -22,7 +22,7 @@ import binascii
 import json
 import re
 from collections.abc import Mapping, Sequence
-from json.encoder import encode_basestring
+from json.encoder import encode_basestring, encode_basestring_ascii
 from typing import Any, Final, NamedTuple
 
 import attrs
@@ -204,7 +204,10 @@ def _encode_record(record: Record, api: str) -> str:
 
 def _encode_bytes(name: str, data: bytes) -> str:
     name, text = encode_bytes_field(name, data)
-    return f'"{name}":{encode_basestring(text)}'
+    # The ASCII encoder is five times as fast, and differs only in escaping DEL.
+    is_plain = text.isascii() and "\x7f" not in text
+    quote = encode_basestring_ascii if is_plain else encode_basestring
+    return f'"{name}":{quote(text)}'
 
 
 def decode(text: str, api: str = "2") -> Line:

@@ -159,3 +159,12 @@ def test_invalid_utf8_is_replaced_byte_by_byte_as_the_v2_server_does():
     text = b"\xf0\x9f\x98".decode(errors="surrogateescape")
     assert encode_with_replacement(text) == ("\ufffd" * 3).encode()
     assert encode_with_replacement("ä") == "ä".encode()
+
+
+def test_text_is_escaped_exactly_as_by_the_json_module():
+    for character in [*map(chr, range(0x100)), "\u2028", "\U0001f600"]:
+        text = f"a{character}b"
+        document = {"key": text, "value": text}
+        expected = json.dumps(document, ensure_ascii=False, separators=(",", ":"))
+        line = encode(Record(text.encode(), text.encode()), "3")
+        assert line.decode() == f"{expected}\n"
