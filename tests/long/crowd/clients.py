@@ -125,7 +125,7 @@ class GrpcClient(Client):
         unsent, received = _grpc_body(method.request(**fields)), bytearray()
         while True:
             while not self._events:
-                unsent = self._send_body(stream, unsent, end=not method.client_streams)
+                unsent = self._send_body(stream, unsent, end=path != "Watch/Watch")
                 self._write(http.data_to_send())
                 self._events += http.receive_data(await self._read())
             event = self._events.popleft()
@@ -142,7 +142,7 @@ class GrpcClient(Client):
                 del received[:end]
 
     async def call(self, path: str, **fields: object) -> pb.Message:
-        """Make a unary call, such as ``KV/Put``."""
+        """Make a call with one request and one response, such as ``KV/Put``."""
         (response,) = [message async for message in self._responses(path, **fields)]
         return response
 
