@@ -2,6 +2,7 @@
 
 import builtins
 import re
+import sys
 from pathlib import Path
 
 from docutils import nodes
@@ -9,6 +10,7 @@ from sphinx import addnodes
 from zope.interface.interface import InterfaceClass
 
 HERE = Path(__file__).parent
+sys.path.append(str(HERE))  # for the extension kvctl_help
 
 project = "kvd"
 copyright = "the authors of kvd"
@@ -17,7 +19,7 @@ version = release = re.search(
     r'__version__ = "([^"]+)"', (HERE.parent / "kvd" / "__init__.py").read_text()
 )[1]
 
-extensions = ["sphinx.ext.autodoc", "sphinx_copybutton"]
+extensions = ["sphinx.ext.autodoc", "sphinx_copybutton", "kvctl_help"]
 exclude_patterns = ["_build"]
 
 html_theme = "furo"

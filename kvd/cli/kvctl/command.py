@@ -207,6 +207,7 @@ class Group(_BaseCommand, click.Group):
 
     :param module: where to find the handlers whose names don't include a module.
     :param formats: the output formats of all the commands, if they are the same.
+    :param epilog: further text for the group's own help.
     """
 
     def __init__(
@@ -217,6 +218,7 @@ class Group(_BaseCommand, click.Group):
         options: Sequence[click.Option] = (),
         module: str = "",
         formats: Sequence[str] = (),
+        epilog: str = "",
     ) -> None:
         for command in commands:
             command.module = module
@@ -228,6 +230,7 @@ class Group(_BaseCommand, click.Group):
             callback=self._collect,
             params=[*options],
             help=help,
+            epilog=epilog,
         )
 
 

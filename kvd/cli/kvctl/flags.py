@@ -177,7 +177,8 @@ GLOBAL_OPTIONS: Final = (
     option("--timeout", "Timeout for each request to an endpoint.", duration, "2s"),
     option(
         "--dial-timeout",
-        "Timeout for connecting to an endpoint. 0s means the value of --timeout.",
+        "Timeout for connecting to an endpoint. 0s means the value of --timeout, or 2s "
+        "for a transfer and while waiting for or holding a lock.",
         duration,
         "0s",
     ),
@@ -189,7 +190,8 @@ GLOBAL_OPTIONS: Final = (
     ),
     option(
         "--response-bytes-max",
-        "Maximum size of a response. A batch of watch events may have an eighth of it.",
+        "Maximum size of a response, which bounds kvctl's memory use. A batch of watch "
+        "events may have an eighth of it.",
         click.IntRange(min=1),
         str(1 << 30),
     ),
@@ -198,7 +200,9 @@ GLOBAL_OPTIONS: Final = (
         "Output format: simple, extended (v2 only) or json.",
         default="simple",
     ),
-    flag("--debug", "Print each request to standard error, as a curl command line."),
+    flag(
+        "--debug", "Print each request to standard error for curl, without passwords."
+    ),
 )
 
 

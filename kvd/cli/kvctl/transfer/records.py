@@ -1,8 +1,8 @@
 """
 Key records, and their encoding in an export file as one JSON object per line.
 
-``docs/reference/kvctl.rst`` describes the format. Version 1 holds v2 keys, and version
-2 holds v3 keys::
+``docs/reference/kvctl-export.rst`` describes the format. Version 1 holds v2 keys, and
+version 2 holds v3 keys::
 
     {"format":"kvd-export","version":1,"prefix":"/","index":9,"consistency":"index"}
     {"key":"/empty","dir":true}
