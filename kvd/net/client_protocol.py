@@ -15,6 +15,10 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Final
 
+_ENCODER: Final = json.JSONEncoder(
+    default=lambda data: b64encode(data).decode(), separators=(",", ":")
+)
+
 HEARTBEAT_HEADER: Final = "Kvd-Heartbeat"
 """With the value ``true``, requests or announces heartbeats on an HTTP watch."""
 HEARTBEAT_SECONDS: Final = 4.0
@@ -160,7 +164,4 @@ def parse_error(body: bytes) -> tuple[str, int]:
 
 def encode_message(message: Mapping[str, object]) -> bytes:
     """Encode a v3 request for the JSON gateway. Binary fields must be bytes."""
-    text = json.dumps(
-        message, default=lambda data: b64encode(data).decode(), separators=(",", ":")
-    )
-    return text.encode("ascii")
+    return _ENCODER.encode(message).encode("ascii")

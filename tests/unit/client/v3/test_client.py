@@ -94,7 +94,7 @@ def test_scan_reads_all_pages_at_one_revision(gateway):
         return [item.name async for item in found]
 
     pending = Deferred.fromCoroutine(scan())
-    assert (gateway.message["limit"], gateway.message["revision"]) == (2, 0)
+    assert gateway.message == {"key": b64("/"), "range_end": b64("0"), "limit": 2}
     gateway.respond(30, kvs=[kv("/a"), kv("/b")], more=True, count="3")
     assert (gateway.message["key"], gateway.message["revision"]) == (b64("/b\0"), 30)
     assert gateway.message["range_end"] == b64("0")
