@@ -171,6 +171,33 @@ def test_subscription_after_offset_zero_starts_with_the_oldest_message(
     assert receive(run, subscription, 18) == messages[3:]
 
 
+def test_take_buffered_returns_the_messages_that_have_arrived(
+    run, topic, publish, store
+):
+    subscription = topic.subscribe()
+    run(subscription.start())
+    assert [*publish("a"), None] == [
+        run(subscription.next()),
+        subscription.take_buffered(),
+    ]
+    store.put("/t/nested/key", "not a message")
+    messages = publish("bcd")
+    assert [subscription.take_buffered() for _ in range(2)] == messages[:2]
+    assert subscription.position == messages[1].offset
+    subscription.close()
+    assert subscription.take_buffered() is None
+
+
+def test_take_buffered_returns_only_retained_messages_that_were_fetched(
+    run, topic, publish
+):
+    messages = publish("ab")
+    subscription = topic.subscribe(after=0)
+    run(subscription.start())
+    assert subscription.take_buffered() is None
+    assert [run(subscription.next()), subscription.take_buffered()] == messages
+
+
 def test_retained_messages_may_exceed_the_response_limit_together(member, run, publish):
     messages = publish([f"{number:01000}" for number in range(50)])
     client = member.v3_client(limits=Limits(body_bytes_max=40_000))

@@ -423,6 +423,15 @@ def test_take_buffered_leaves_it_to_next_to_resume_a_paused_stream(gateway):
     assert watch.take_buffered() is None
 
 
+def test_take_buffered_leaves_an_error_for_next(gateway):
+    watch = gateway.client().watch(KEYS, after=0)
+    watch.next()
+    open_stream(gateway).send_chunk(line(1, put("/d/a", 1)) + b"<html>\n")
+    assert watch.take_buffered() is None
+    with pytest.raises(BadResponse):
+        result(watch.next())
+
+
 def test_watch_does_not_reconnect_while_its_buffer_is_full(gateway):
     watch = gateway.client(limits=Limits(changes_max=1)).watch(KEYS, after=0)
     watch.next()
