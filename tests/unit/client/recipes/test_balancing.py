@@ -7,6 +7,7 @@ from twisted.internet.task import Clock
 
 from kvd.client.recipes import Instance, LeastRequests, Outliers, RoundRobin
 from kvd.client.recipes.balancing import Balancer
+from tests.support.reactor_timing import count_executed_lines
 
 
 @pytest.fixture
@@ -19,7 +20,13 @@ class Service:
 
     def __init__(self, clock, picker, *ids, **outliers):
         self.now = [Instance(item, f"{item}:80") for item in ids]
-        self.balancer = Balancer(lambda: self.now, picker, Outliers(**outliers), clock)
+        self._listed = ()
+        self.balancer = Balancer(self._instances, picker, Outliers(**outliers), clock)
+
+    def _instances(self):
+        if self._listed != tuple(self.now):
+            self._listed = tuple(self.now)
+        return self._listed
 
     def pick(self, tried=()):
         load = self.balancer.pick(tried)
@@ -48,6 +55,15 @@ class Service:
 
 def test_round_robin_cycles_through_the_instances(clock):
     assert Service(clock, RoundRobin(), *"abc").picks(7) == "abcabca"
+
+
+@pytest.mark.source_only("counts lines of Python")
+def test_pick_does_not_visit_every_instance(clock):
+    instances = tuple(Instance(f"{number:04}", "a:80") for number in range(1000))
+    balancer = Balancer(lambda: instances, RoundRobin(), Outliers(), clock)
+    for _ in range(500):
+        balancer.pick()
+    assert count_executed_lines(balancer.pick) < 100
 
 
 def test_round_robin_keeps_its_position_when_the_list_changes(clock):

@@ -3,12 +3,14 @@
 import gc
 import json
 import weakref
+from random import Random
 
 import pytest
 
 from kvd.client import Closed, LimitExceeded
 from kvd.client.recipes import Instance, Replaced, ServiceRegistry
 from kvd.client.v3 import PermissionDenied, prefix
+from tests.support.reactor_timing import count_executed_lines
 from tests.unit.client.recipes.wire import FAULTS, cancel, is_waiting
 
 pytestmark = pytest.mark.slow
@@ -272,6 +274,31 @@ def test_malformed_registrations_are_listed_as_unreadable(run, registry, store):
     run((instances := registry.instances("web")).start())
     assert [item.id for item in instances.now] == ["w1"]
     assert instances.unreadable == tuple(keys)
+
+
+def test_instance_list_stays_sorted_through_any_changes(run, registry, store):
+    random, valid = Random(1), set()
+    run((instances := registry.instances("web")).start())
+    for _ in range(60):
+        name, action = random.choice("abcde"), random.randrange(3)
+        valid.discard(name)
+        if action == 0:
+            store.delete(f"/services/web/{name}")
+        elif action == 1:
+            store.put(f"/services/web/{name}", "malformed")
+        else:
+            add(store, name)
+            valid.add(name)
+        assert [item.id for item in instances.now] == sorted(valid)
+
+
+@pytest.mark.source_only("counts lines of Python")
+def test_one_change_does_not_visit_every_instance(run, registry, store):
+    run(registry.instances("web").start())
+    add(store, "warm-up")
+    few = count_executed_lines(lambda: add(store, "first"))
+    store.put_all((f"{KEY}{number}", '{"address": "a"}') for number in range(1000))
+    assert count_executed_lines(lambda: add(store, "last")) < few + 500
 
 
 def test_deeply_nested_registration_is_listed_as_unreadable(run, registry, store):
