@@ -176,7 +176,13 @@ CHECKS = (
     ),
     Check(
         "stable-leader BUILD=native",
-        (*ONCE, "tests/long/stable_leader.py", "bench/*", *CONSENSUS),
+        (
+            *ONCE,
+            "tests/long/stable_leader.py",
+            "tests/long/crowd/clients.py",
+            "bench/*",
+            *CONSENSUS,
+        ),
         resources=(PORTS, TIMELY_CPU),
     ),
     Check("soak BUILD=native", (*ONCE, "bench/*", *CONSENSUS), "MINUTES=10"),

@@ -54,7 +54,7 @@ def _parse_arguments() -> argparse.Namespace:
 
 def _describe(scores: dict[str, float]) -> str:
     def describe(name: str, value: float) -> str:
-        if name in ("iteration", "collection", "latency"):
+        if name in ("iteration", "latency"):
             return f"{name} {value * 1000:.1f} ms"
         if name in ("failed", "unfinished"):
             return f"{value} calls {name}"

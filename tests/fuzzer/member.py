@@ -7,7 +7,6 @@ the sockets and epoll are replaced. Idle time is skipped.
 
 from __future__ import annotations
 
-import gc
 import heapq
 import itertools
 import sys
@@ -255,13 +254,11 @@ class Member:
     A serving single-member cluster.
 
     :ivar problems: the fatal errors of the member.
-    :ivar collection_seconds: the CPU time that :meth:`collect_garbage` has used.
     """
 
     def __init__(self, clock) -> None:
         self.virtual_time = virtual_time = _MeteredTime(clock)
         self.problems: list[BaseException] = []
-        self.collection_seconds = 0.0
         net = MemoryNetwork(virtual_time)
         shared = SimpleNamespace(
             virtual_time=virtual_time, net=net, problems=self.problems, plan=None
@@ -306,13 +303,6 @@ class Member:
         """Drop the files that the simulated disk keeps in case of a power loss."""
         for directory in self.disk._directories.values():
             directory.sync()
-
-    def collect_garbage(self) -> int:
-        """Run and time a full garbage collection."""
-        started = time.thread_time()
-        freed = gc.collect()
-        self.collection_seconds += time.thread_time() - started
-        return freed
 
     def iterate(self) -> float:
         """Wait for input or a timer, run one reactor iteration, and return its cost."""

@@ -16,7 +16,7 @@ from functools import partial
 import attrs
 from twisted.logger import globalLogPublisher
 
-from kvd.base.process.allocator import HeapTrimmer
+from kvd.base.process.allocator import HeapTrimmer, resident_bytes
 from kvd.base.process.garbage import FullCollections, use_young_collections_only
 from kvd.base.timers import Timers
 from kvd.net.http.long_responses import BodyWriter
@@ -29,7 +29,6 @@ from tests.support.heap import heap_bytes
 
 LIMITS = {
     "iteration": 0.1,  # CPU seconds of the longest reactor iteration
-    "collection": 0.3,  # the same for a full garbage collection, which that excludes
     "latency": 2.0,  # seconds that another client's write took
     "retained": 3 * BUDGET_BYTES,  # bytes that the attacker's connections kept in use
     "unaccounted": 2 * BUDGET_BYTES,  # the part that the ledger did not know of
@@ -145,7 +144,7 @@ class Run:
         self._seconds = self._sampled_at = self._busy_at = 0.0
         self._samples: list[_Sample] = []
         self._initial_superseded_bytes = self._superseded_bytes()
-        self.longest = self.longest_collection = self.latency = 0.0
+        self.longest = self.latency = 0.0
         self.step_seconds = _STEP_SECONDS * case.get("patience", 1)
 
     def play(self) -> None:
@@ -245,9 +244,7 @@ class Run:
             if seconds > 0.002:
                 self._busy_at = member.now
             self._seconds += seconds
-            collecting, member.collection_seconds = member.collection_seconds, 0.0
-            self.longest = max(self.longest, seconds - collecting)
-            self.longest_collection = max(self.longest_collection, collecting)
+            self.longest = max(self.longest, seconds)
             if self._seconds - self._sampled_at > _SAMPLE_SECONDS:
                 self._sample()
         return False
@@ -332,7 +329,6 @@ class Run:
         stored = self._stored_bytes() - stored
         scores = {
             "iteration": self.longest,
-            "collection": self.longest_collection,
             "latency": self.latency,
             "retained": retained,
             "unaccounted": max(map(operator.sub, held, charged)),
@@ -399,14 +395,20 @@ def prepare(clock) -> Member:
     return member
 
 
+def _resident_bytes_without_sockets(member: Member) -> int:
+    sockets = member.epoll.sockets.values()
+    return max(resident_bytes() - sum([item.kernel_bytes for item in sockets]), 0)
+
+
 def _collect_garbage_as_in_production(member: Member) -> None:
     use_young_collections_only()
     # The schedule reads the real time, which a search with counted calls must not.
     if isinstance(member.virtual_time.clock, CpuClock):
         collections = FullCollections(
+            client_bytes=lambda: member.parts.admission.ledger.used_bytes,
             seconds=member.reactor.seconds,
             trim_heap=HeapTrimmer().trim_heap,
-            collect=member.collect_garbage,
+            resident=partial(_resident_bytes_without_sockets, member),
         )
         collections.start(Timers(member.reactor, member.problems.append))
 

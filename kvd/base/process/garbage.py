@@ -46,11 +46,19 @@ _SHORT_PAUSE_SECONDS: Final = 0.02
 # young generations, whose garbage is no reason to run another one.
 _PRODUCTIVE_OBJECTS_PER_SECOND: Final = 100_000
 _YOUNG_OBJECTS: Final = 2 * YOUNG_MAX
+# For each byte that clients are charged, the most real memory and the most time in a
+# collection that their requests and watches are known to take.
+_RESIDENT_PER_CLIENT_BYTE: Final = 3
+_SECONDS_PER_CLIENT_BYTE: Final = 0.005 / (1 << 20)
 
 
 def use_young_collections_only() -> None:
     """Make Python start only young collections by itself."""
     gc.set_threshold(*_THRESHOLDS)
+
+
+def _longest_interval(pause_seconds: float) -> float:
+    return _SPACING * pause_seconds * max(1.0, pause_seconds / _SHORT_PAUSE_SECONDS)
 
 
 @attrs.define(eq=False, kw_only=True)
@@ -61,6 +69,11 @@ class FullCollections:
     The interval halves after a collection that pays off, and doubles after any other.
     Growth reveals large objects, of which too few may be freed to shorten the interval.
 
+    A flood of requests or watches makes a collection slow, and grows the process with
+    objects that are alive. The memory that clients are charged for therefore postpones
+    both triggers.
+
+    :ivar client_bytes: returns that memory.
     :param seconds: returns the reactor's time.
     :param trim_heap: returns free memory to the system.
     :param work_seconds: returns the CPU time of the reactor thread.
@@ -68,6 +81,7 @@ class FullCollections:
     :param collect: runs a full collection, and returns the number of freed objects.
     """
 
+    client_bytes: Callable[[], int] = lambda: 0
     _seconds: Callable[[], float]
     _trim_heap: Callable[[], None]
     _work_seconds: Callable[[], float] = time.thread_time
@@ -86,10 +100,12 @@ class FullCollections:
 
     def collect_if_due(self) -> None:
         """Run a full collection if one is due, and schedule the next."""
-        has_grown = self._has_grown()
+        client_bytes = self.client_bytes()
+        has_grown = self._has_grown(_RESIDENT_PER_CLIENT_BYTE * client_bytes)
+        postponed = _longest_interval(_SECONDS_PER_CLIENT_BYTE * client_bytes)
         started = self._work_seconds()
         waited = started - self._collected_at
-        is_due = has_grown or waited >= self._interval_seconds
+        is_due = has_grown or waited >= max(self._interval_seconds, postponed)
         if not is_due or self._seconds() < self._not_before:
             return
         freed = self._collect()
@@ -103,12 +119,13 @@ class FullCollections:
         self._not_before = self._seconds() + _SPACING_MIN * cost
         pays_off = freed - _YOUNG_OBJECTS >= _PRODUCTIVE_OBJECTS_PER_SECOND * cost
         wanted = waited / 2 if pays_off else 2 * self._interval_seconds
-        longest = _SPACING * cost * max(1.0, cost / _SHORT_PAUSE_SECONDS)
+        longest = _longest_interval(cost)
         self._interval_seconds = max(INTERVAL_SECONDS_MIN, min(wanted, longest))
 
-    def _has_grown(self) -> bool:
+    def _has_grown(self, explained_bytes: int) -> bool:
         resident = self._resident()
         if not resident:
             return False
         lowest = self._lowest_bytes = min(self._lowest_bytes or resident, resident)
-        return resident - lowest >= max(GROWTH_BYTES_MIN, lowest // _GROWTH_DIVISOR)
+        growth = resident - lowest - explained_bytes
+        return growth >= max(GROWTH_BYTES_MIN, lowest // _GROWTH_DIVISOR)

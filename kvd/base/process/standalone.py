@@ -69,6 +69,11 @@ class Standalone:
     def __attrs_post_init__(self) -> None:
         self._pauses = GcPauseMonitor()
         self._trimmer = HeapTrimmer()
+        self._collections = FullCollections(
+            # Look the method up each time, because prepare() replaces the clock.
+            seconds=lambda: self._reactor.seconds(),  # noqa: PLW0108
+            trim_heap=self._trimmer.trim_heap,
+        )
         self._prepared = False
         self._hangups: list[Callable[[], None]] = []
         self.iteration_times: Histogram | None = None
@@ -123,10 +128,7 @@ class Standalone:
         on_error = partial(
             self._log.failure, "internal error during garbage collection"
         )
-        collections = FullCollections(
-            seconds=self._reactor.seconds, trim_heap=self._trimmer.trim_heap
-        )
-        collections.start(Timers(self._reactor, on_error))
+        self._collections.start(Timers(self._reactor, on_error))
 
     def _start_notifications(self) -> None:
         """Tell the supervisor that the reactor is alive, and when it shuts down."""
@@ -142,6 +144,14 @@ class Standalone:
 
     def on_hangup(self, callback: Callable[[], None]) -> None:
         self._hangups.append(callback)
+
+    def track_client_memory(self, used_bytes: Callable[[], int]) -> None:
+        """
+        Postpone full garbage collections while clients use much memory.
+
+        :meta private:
+        """
+        self._collections.client_bytes = used_bytes
 
     def on_memory_freed(self) -> None:
         """

@@ -147,6 +147,9 @@ class Process:
     def on_hangup(self, callback):
         self.hangup = callback
 
+    def track_client_memory(self, used_bytes):
+        self.client_bytes = used_bytes
+
     def on_memory_freed(self):
         self.output.append("freed")
 

@@ -107,6 +107,23 @@ def test_collections_take_at_most_a_tenth_of_the_time_under_any_flood():
     assert 0.05 * process.now < count * 0.2 <= 0.1 * process.now
 
 
+def test_flood_of_live_requests_is_not_scanned_until_it_has_ended():
+    process = Process(cost=0.001)
+    process.run(1)
+    process.schedule.client_bytes = lambda: 16 * MIB
+    process.live_bytes += 48 * MIB
+    assert process.run(30) == 0
+    process.schedule.client_bytes = lambda: 0
+    assert process.run(STEP_SECONDS) == 1
+
+
+def test_garbage_is_bounded_while_clients_use_much_memory():
+    process = Process(cost=0.1)
+    process.schedule.client_bytes = lambda: 16 * MIB
+    process.run(600, size=MIB, objects=1)
+    assert process.peak <= process.live_bytes + 48 * MIB + GROWTH_BYTES_MIN + MIB
+
+
 def test_unknown_resident_size_is_not_taken_for_growth():
     process = Process(cost=0.001)
     for resident in (100 * MIB, 0, 100 * MIB):
