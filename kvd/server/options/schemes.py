@@ -123,13 +123,19 @@ def _first_https_url(urls: Sequence[str]) -> str:
     return next((url for url in urls if url.startswith("https:")), "")
 
 
-def scheme_warnings(config: Config) -> Iterator[str]:
-    """Yield a warning for each http URL on which the TLS options have no effect."""
+def scheme_warnings(config: Config, unreliable: frozenset[str]) -> Iterator[str]:
+    """
+    Yield a warning for each http URL on which the TLS options have no effect.
+
+    :param unreliable: the options that have their defaults only because of an error.
+    """
     clients, peers = tls_settings(config)
     for port, urls, tls in (
         ("client", config.client_urls, clients),
         ("peer", config.listen_peer_urls, peers),
     ):
+        if f"listen-{port}-urls" in unreliable:
+            continue
         for url in urls:
             prefix = f"the scheme of {port} url {url} is HTTP while "
             if url.startswith("http:") and tls.has_certificate and not tls.auto_tls_dir:

@@ -127,6 +127,21 @@ def test_http_url_beside_an_https_one_causes_only_a_warning():
     )
 
 
+@pytest.mark.parametrize(("port", "prefix"), [("client", ""), ("peer", "peer-")])
+def test_invalid_listen_url_causes_no_warning_about_the_default_url(port, prefix):
+    with pytest.raises(ConfigError) as caught:
+        load_flags(
+            (f"listen-{port}-urls", "https://kvd1:1"),
+            ("advertise-client-urls", "https://kvd1:2379"),
+            (f"{prefix}cert-file", "cert.pem"),
+            (f"{prefix}key-file", "key.pem"),
+            (f"{prefix}client-cert-auth", "true"),
+            (f"{prefix}trusted-ca-file", "ca.pem"),
+        )
+    (line,) = caught.value.problems
+    assert line.startswith(f"listen-{port}-urls: expected IP in URL for binding")
+
+
 def test_revocation_list_is_rejected_unless_clients_need_a_certificate():
     flags = (*CLIENT, ("auto-tls", "true"), ("client-crl-file", "crl.pem"))
     (line,) = config_errors(*flags)
