@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import attrs
 
+from kvd.base.untracked import untracked
 from kvd.net.http2 import frames
 from kvd.store.protobuf.wire import varint
 from tests.fuzzer.cases import STAGES, Encoder
@@ -218,7 +219,8 @@ class Http2Client(_Client):
                 fields["x-filler"] = "x" * step["header"]
             if step["timeout"]:
                 fields["grpc-timeout"] = f"{step['timeout']}m"
-            stream = _Stream(self._next_id, body, step, step["until"])
+            # The attacker's own objects must not slow the member's collections down.
+            stream = untracked(_Stream(self._next_id, body, step, step["until"]))
             stream.window = self.initial_window
             self.streams[stream.id] = stream
             self._next_id += 2
