@@ -20,7 +20,6 @@ from typing import Any, Final
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.internet.endpoints import connectProtocol
 from twisted.internet.interfaces import (
     IAddress,
     IHalfCloseableProtocol,
@@ -155,6 +154,18 @@ class _Side(Protocol):
         self._on_lost()
 
 
+class _SideFactory(Factory):
+    """Provides one side. The factory of ``connectProtocol`` would log two lines."""
+
+    noisy = False
+
+    def __init__(self, side: _Side) -> None:
+        self._side = side
+
+    def buildProtocol(self, addr: IAddress | None) -> Protocol:  # noqa: ARG002 -- Twisted's signature
+        return self._side
+
+
 class _Tunnel(TimeoutMixin):
     """
     A client's connection, and the connection to a member that serves it.
@@ -221,7 +232,7 @@ class _Tunnel(TimeoutMixin):
                 on_lost=self._end_responses,
             )
             try:
-                await cancellable(connectProtocol(factory.connect(url), member))
+                await cancellable(factory.connect(url).connect(_SideFactory(member)))
             except CancelledError:
                 raise
             except Exception as problem:  # noqa: BLE001 -- endpoints raise many types

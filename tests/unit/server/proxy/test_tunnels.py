@@ -12,6 +12,7 @@ from twisted.internet.error import ConnectionRefusedError as Refused
 from twisted.internet.interfaces import ITCPTransport
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
+from twisted.logger import capturedLogs
 from zope.interface import directlyProvides
 
 from kvd.server.proxy.endpoints import Upstreams
@@ -47,6 +48,7 @@ class Proxy:
 
     def _dial(self, url, factory):
         self.dialed.append(url)
+        factory.doStart()
         if url in self.down:
             return fail(Refused())
         if url in self.silent:
@@ -66,6 +68,13 @@ def test_bytes_are_forwarded_unchanged_in_both_directions():
     client.protocol.dataReceived(b"\x16\x03\x01")
     member.protocol.dataReceived(b"\xff\x00")
     assert (member.value(), client.value()) == (b"\x16\x03\x01", b"\xff\x00")
+
+
+def test_new_connection_emits_no_log_event():
+    proxy = Proxy()
+    with capturedLogs() as events:
+        proxy.client()
+    assert not events
 
 
 def test_connections_are_spread_over_the_members():
