@@ -187,6 +187,13 @@ ROWS = [
     command_row("alarm list", Time("ctl alarm list", r"\A\Z")),
     command_row("alarm disarm", Time("ctl alarm disarm", r"\A\Z")),
     command_row("help", Time("ctl help", "move-leader")),
-    command_row("completion", Time("ctl completion bash", "complete")),
+    *(
+        command_row(f"completion {shell}", Time(f"ctl completion {shell}", "complet"))
+        for shell in ("bash", "zsh", "fish")
+    ),
+    Row(
+        "kvctl completion candidates",
+        [Time("kvctl completion candidates -- get /data/", "/data/00/")],
+    ),
     Row("kvctl certificates", [Time("kvctl certificates --client app", "client-app")]),
 ]

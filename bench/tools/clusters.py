@@ -153,7 +153,9 @@ def run_cluster(
         site = _Site(implementation, members[0].location, members[0].options)
         (site.site_port,) = servers.free_ports(1)
         members = [site]
-    environment = {"ETCDCTL_API": setup.api, "ETCDCTL_ENDPOINTS": members[0].url}
+    environment = {"ETCDCTL_ENDPOINTS": members[0].url}
+    if setup.api == "2":
+        environment["ETCDCTL_API"] = "2"
     if setup is Setup.SECURE:
         environment |= _enable_tls(members, directory / "certificates")
     try:

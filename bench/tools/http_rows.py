@@ -17,9 +17,10 @@ from bench.loads import LOCAL_READ
 from bench.table import BenchFailed
 from bench.tools.clusters import PREFIX, PREFIX_END, Setup
 from bench.tools.shell import COMMAND_SECONDS_MAX
-from bench.tools.trial import Row, Trial, require_equal
+from bench.tools.trial import Row, Step, Trial, require_equal
+from kvd.testing.servers import ServerLocation
 from tests.support.polling import until
-from tests.support.servers import HOST, Implementation, Server, proxy_for
+from tests.support.servers import HOST, Implementation, Server, free_ports, proxy_for
 
 _ALL_KEYS = {
     "key": base64.b64encode(PREFIX.encode()).decode(),
@@ -38,13 +39,20 @@ class _EtcdGateway(Server):
 
 
 def _start_proxy(trial: Trial) -> None:
+    peer_url = str(trial.cluster.first.options["listen-peer-urls"])
+    _connect_through(proxy_for(Implementation.KVD, trial.directory, [peer_url]), trial)
+
+
+def _start_etcd_gateway(trial: Trial) -> None:
+    location = ServerLocation(trial.directory, *free_ports(2))
+    gateway = _EtcdGateway(Implementation.ETCD, location, {})
+    gateway.program = str(trial.cluster.etcd / "etcd")
+    gateway.endpoint = f"{HOST}:{trial.cluster.first.port}"
+    _connect_through(gateway, trial)
+
+
+def _connect_through(proxy: Server, trial: Trial) -> None:
     """Start a proxy, to which the next steps connect. Only its CPU time counts."""
-    member = trial.cluster.first
-    peer_url = str(member.options["listen-peer-urls"])
-    proxy = proxy_for(member.implementation, trial.directory, [peer_url])
-    if member.implementation is Implementation.ETCD:
-        proxy = _EtcdGateway(member.implementation, proxy.location, proxy.options)
-        proxy.program, proxy.endpoint = member.program, f"{HOST}:{member.port}"
     proxy.start()
     trial.cleanup.callback(proxy.kill)
     until(proxy.healthy, proxy.log_tail)
@@ -96,19 +104,23 @@ def _get_v2_keys(trial: Trial) -> None:
             require_equal(key, node["value"], value)
 
 
-_PROXIED_RANGE = [_start_proxy, _read_range]
-_PROXIED_CONNECTIONS = [_start_proxy, _open_connections]
+def _proxy_row(name: str, load: Step, items: int) -> Row:
+    """Both proxies serve one member, because its way of writing affects their cost."""
+    return Row(
+        f"proxy: {name}",
+        [_start_proxy, load],
+        [_start_etcd_gateway, load],
+        "etcd gateway",
+        items=items,
+        peer_server=Implementation.KVD,
+    )
+
+
 ROWS = [
     Row("gateway: large range", [_read_range], [_read_range], "etcd", goal=0.25),
     Row("gateway: watch", [_watch_history], [_watch_history], "etcd", goal=0.5),
-    Row("proxy: large range", _PROXIED_RANGE, _PROXIED_RANGE, "etcd gateway"),
-    Row(
-        "proxy: new connection",
-        _PROXIED_CONNECTIONS,
-        _PROXIED_CONNECTIONS,
-        "etcd gateway",
-        items=2000,
-    ),
+    _proxy_row("large range", _read_range, Setup.SINGLE.keys),
+    _proxy_row("new connection", _open_connections, 2000),
     Row(
         "mounted member: v2 get",
         [_get_v2_keys],

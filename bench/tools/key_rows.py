@@ -9,7 +9,7 @@ import attrs
 
 from bench.tools.clusters import DIRECTORIES, PREFIX, Setup
 from bench.tools.shell import Run, Time, output_of, versus_etcdctl
-from bench.tools.trial import Row, Trial, require_equal
+from bench.tools.trial import Row, Step, Trial, require_equal
 
 
 def _listing(trial: Trial) -> str:
@@ -63,12 +63,21 @@ def _write_history(trial: Trial) -> None:
         trial.cluster.load_v3({trial.fields["name"]: f"value-{number}"})
 
 
+def _compact(command: str) -> list[Step]:
+    return [
+        _write_scratch_keys,
+        Run("etcdctl del --prefix /{name}/ --command-timeout 300s"),
+        Run("etcdctl get none -w json", r'"revision":(?P<revision>\d+)'),
+        Time(f"{command} {{revision}} --command-timeout 300s"),
+        Run("etcdctl get none --rev 1", "has been compacted", status=1),
+    ]
+
+
 # On a busy machine, the default of five seconds is too short for the large store.
 _GET_ALL = f"ctl get --prefix {PREFIX} --command-timeout 300s"
 _READ_ALL = Time(_GET_ALL, _listing)
 _GRANT = Run("etcdctl lease grant 600", r"lease (?P<lease>\w+) granted")
 _REVOKE = Run("etcdctl lease revoke {lease}")
-_REVISION = Run("etcdctl get none -w json", r'"revision":(?P<revision>\d+)')
 
 _ON_BOTH_SETUPS = [
     versus_etcdctl(
@@ -168,13 +177,11 @@ WRITES = [
         _write_scratch_keys,
         Time("ctl del --prefix /{name}/ --command-timeout 300s", "^{items}$"),
     ),
-    versus_etcdctl(
+    Row(
         "kvctl compaction",
-        _write_scratch_keys,
-        Run("etcdctl del --prefix /{name}/ --command-timeout 300s"),
-        _REVISION,
-        Time("ctl compaction {revision} --physical --command-timeout 300s"),
-        Run("etcdctl get none --rev 1", "has been compacted", status=1),
+        _compact("kvctl compaction"),
+        _compact("etcdctl compaction --physical"),  # Wait, as kvctl always does.
+        "etcdctl",
         items=10_000,
     ),
 ]

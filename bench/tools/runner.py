@@ -95,7 +95,7 @@ class Runner:
     ) -> None:
         sides = [(row.ours, clusters[Implementation.KVD], times.kvd)]
         if row.peer:
-            sides.append((row.theirs, clusters[Implementation.ETCD], times.peer))
+            sides.append((row.theirs, clusters[row.peer_server], times.peer))
         for _ in range(self.rounds):
             for steps, cluster, seconds in sides:
                 seconds.append(self._run_trial(steps, cluster, keys, times.items))

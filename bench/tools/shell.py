@@ -19,7 +19,7 @@ from bench.table import BenchFailed
 from bench.tools.trial import Row, Step, Trial, require_equal
 from tests.support.servers import Implementation
 
-COMMAND_SECONDS_MAX = 300
+COMMAND_SECONDS_MAX = 120
 _POLL_SECONDS = 0.05
 
 

@@ -12,7 +12,7 @@ import attrs
 
 from bench.table import BenchFailed
 from bench.tools.clusters import Cluster, Setup
-from tests.support.servers import Server
+from tests.support.servers import Implementation, Server
 
 # A server is idle once it uses less than a tenth of a core during one sample.
 _SAMPLE_SECONDS = 0.01
@@ -80,6 +80,7 @@ class Row:
     :ivar peer: the peer's name, or "" if there is none.
     :ivar items: the size of the large input. The default is that of the store.
     :ivar goal: the highest ratio of CPU times that the project aims for.
+    :ivar peer_server: the kind of cluster on which the peer runs.
     """
 
     name: str
@@ -89,6 +90,7 @@ class Row:
     setup: Setup = Setup.SINGLE
     items: int = attrs.Factory(lambda row: row.setup.keys, takes_self=True)
     goal: float | None = None
+    peer_server: Implementation = Implementation.ETCD
 
 
 def require_equal(what: str, found: object, expected: object) -> None:

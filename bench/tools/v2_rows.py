@@ -8,7 +8,7 @@ from bench.tools.admin_rows import ADD_ROLE, ADD_USER, LACKS_NAME, command_row
 from bench.tools.clusters import PREFIX, Setup
 from bench.tools.key_rows import check_export
 from bench.tools.shell import Run, Time, output_of
-from bench.tools.trial import Row, Trial, require_equal
+from bench.tools.trial import Row, Step, Trial, require_equal
 
 _row = partial(command_row, setup=Setup.V2)
 _SET = Run("etcdctl set /{name} old")
@@ -24,7 +24,7 @@ _CHANGE = [
 _GRANT_ROLE = "user grant {name} --roles {name}"
 _PERMISSION = "{name} --path /granted --read"
 _ADD_ROOT = Run("etcdctl user add root:secret")
-_DISABLE_AUTH = "--username root:secret auth disable"
+_DISABLE_AUTH = "--username=root:secret auth disable"
 _DELETE_ROOT = Run("etcdctl user remove root")
 _EXPORT = f"kvctl export export --prefix {PREFIX}"
 
@@ -38,13 +38,18 @@ def _has_printed_value(trial: Trial) -> bool:
     return trial.fields["value"] in output_of(trial).read_text()
 
 
+def _exec_watch(program: str, arguments: str) -> list[Step]:
+    line = f"{program} exec-watch --after-index {{index}} {arguments}"
+    return [*_CHANGE, Time(line, until=_has_printed_value)]
+
+
 _KEYS = [
     _row("get", Time("ctl get {key}", "^{value}$", repeats=5)),
     _row("ls --recursive", Time(f"ctl ls --recursive -p {PREFIX}"), _check_listing),
     Row("kvctl --api 2 export", [Time(_EXPORT), check_export], setup=Setup.V2),
     Row(
         "kvctl --api 2 du",
-        [Time(f"kvctl du {PREFIX} -w json", r'"keys": ?{items}\b')],
+        [Time(f"kvctl --output=json du {PREFIX}", r'"keys": ?{items}\b')],
         setup=Setup.V2,
     ),
     _row("set", Time("ctl set /{name} {value}"), _IS_WRITTEN),
@@ -53,23 +58,26 @@ _KEYS = [
     _row("rm", _SET, Time("ctl rm /{name}"), _IS_GONE),
     _row("mkdir", Time("ctl mkdir /{name}"), _IS_DIRECTORY),
     _row("setdir", Time("ctl setdir /{name}"), _IS_DIRECTORY),
-    _row(
-        "updatedir",
-        _MKDIR,
-        Time("ctl updatedir --ttl 3600 /{name}"),
-        Run("etcdctl -o json ls /{name}", '"ttl":'),
+    # The same command of etcdctl 3.5 fails.
+    Row(
+        "kvctl --api 2 updatedir",
+        [
+            _MKDIR,
+            Time("kvctl updatedir --ttl 3600 /{name}"),
+            Run("etcdctl -o json ls /{name}", '"ttl":'),
+        ],
+        setup=Setup.V2,
     ),
     _row("rmdir", _MKDIR, Time("ctl rmdir /{name}"), _IS_GONE),
     _row(
         "watch", *_CHANGE, Time("ctl watch --after-index {index} /{name}", "^{value}$")
     ),
-    _row(
-        "exec-watch",
-        *_CHANGE,
-        Time(
-            "ctl exec-watch --after-index {index} /{name} -- printenv ETCD_WATCH_VALUE",
-            until=_has_printed_value,
-        ),
+    Row(
+        "kvctl --api 2 exec-watch",
+        _exec_watch("kvctl", "/{name} -- printenv ETCD_WATCH_VALUE"),
+        _exec_watch("etcdctl", "-- printenv ETCD_WATCH_VALUE /{name}"),
+        "etcdctl",
+        Setup.V2,
     ),
     Row(
         "kvctl --api 2 import --unordered",

@@ -1,6 +1,6 @@
 """The benchmark of the tools covers kvctl, and checks what it times."""
 
-import shlex
+import re
 from importlib.util import find_spec
 
 import click
@@ -39,10 +39,10 @@ def commands_of(api):
 def timed_commands(api):
     """Return the first word, and the first two, of each timed kvctl command."""
     steps = (step for row in ROWS if row.setup.api == api for step in row.ours)
-    lines = (shlex.split(step.line) for step in steps if isinstance(step, Time))
+    lines = (re.sub(r" -\S+", "", it.line) for it in steps if isinstance(it, Time))
     return {
         " ".join(words[:length])
-        for program, *words in lines
+        for program, *words in map(str.split, lines)
         if program in {"ctl", "kvctl"}
         for length in (1, 2)
     }

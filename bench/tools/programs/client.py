@@ -56,7 +56,7 @@ def run_kvd(flavor: str, name: str, job: dict[str, Any]) -> None:
         ca, cert, key = (
             os.environ[f"ETCDCTL_{it}"] for it in ("CACERT", "CERT", "KEY")
         )
-        tls = TLS(ca_file=ca, cert_file=cert, key_file=key)
+        tls = TLS.from_files(ca_file=ca, cert_file=cert, key_file=key)
 
     async def in_asyncio() -> None:
         async with aio.Client(ENDPOINTS, tls=tls) as client:
