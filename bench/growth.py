@@ -21,6 +21,7 @@ from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from itertools import product
 from pathlib import Path
+from statistics import median
 
 import attrs
 import grpc
@@ -28,7 +29,7 @@ import grpc
 from bench.conditions import etcd_version, observe_machine, use_build
 from bench.disks import RESULTS, describe_disk
 from bench.growth_rows import PAGE_KEYS, Row, Scenario
-from bench.report import ETCD, NATIVE, PURE, ROOT, GrowthRounds, growth_table
+from bench.report import ROOT, Rows, format_ratio
 from bench.table import BenchFailed, align_columns
 from bench.v3_loads import V3Client
 from kvd.testing import ServerFailed
@@ -39,6 +40,11 @@ from tests.support.servers import Implementation, Server, single_member
 IDLE_SHARE = 0.03
 INTERVAL_SECONDS = 0.15
 SETTLE_SECONDS_MAX = 300
+# The names of the servers.
+NATIVE, PURE, ETCD = "Native", "Pure-Python", "etcd"
+
+# The CPU milliseconds of each round, by row, server and ascending number of keys.
+GrowthRounds = dict[str, dict[str, dict[str, list[float]]]]
 
 
 @attrs.frozen
@@ -155,6 +161,28 @@ def _run(paths: Mapping[str, str], plan: Plan, parent: Path) -> GrowthRounds:
                     rounds = sizes.setdefault(str(member.keys), [])
                     rounds.append(round(milliseconds, 3))
     return results
+
+
+def growth_table(rounds: GrowthRounds, etcd: str) -> Rows:
+    """Return the medians at each size, and the paired ratios at the largest size."""
+    first = next(iter(rounds.values()))
+    builds, sizes = [it for it in (NATIVE, PURE) if it in first], list(first[ETCD])
+    title = "N = " + " / ".join(f"{int(size):,}" for size in sizes)
+    rows = [[title, *builds, f"etcd {etcd}", *(f"{build} ratio" for build in builds)]]
+    for name, times in rounds.items():
+        row = [name]
+        for server in (*builds, ETCD):
+            medians = (median(times[server][size]) for size in sizes)
+            row.append(" / ".join(map(_milliseconds, medians)))
+        for build in builds:
+            pairs = zip(times[ETCD][sizes[-1]], times[build][sizes[-1]], strict=True)
+            row.append(format_ratio([theirs / ours for theirs, ours in pairs]))
+        rows.append(row)
+    return rows
+
+
+def _milliseconds(value: float) -> str:
+    return f"{value:,.0f}" if round(value, 1) >= 10 else f"{value:#.2g}"
 
 
 def _arguments() -> argparse.Namespace:

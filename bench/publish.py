@@ -1,7 +1,7 @@
 """
 Write the chart and the tables of the performance page.
 
-The input is the ``--json`` output of ``run`` and ``growth`` in ``bench/published``.
+The input is the ``--json`` output of ``run`` and ``tools`` in ``bench/published``.
 """
 
 from __future__ import annotations

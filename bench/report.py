@@ -18,10 +18,21 @@ SECURE = "Three members, mutual TLS and RBAC"
 SINGLE = "One member, no TLS"
 V2 = "The v2 API"
 FAILOVER = "Failover"
-WRITES = "Writes on ext4 with a journal"
-GROWTH = "CPU milliseconds per operation"
-# The servers of the growth benchmark.
-NATIVE, PURE, ETCD = "Native", "Pure-Python", "etcd"
+TOOLS = "CPU time of the tools"
+# The rows of ``bench tools`` that the page shows besides those with a goal.
+NOTABLE_TOOLS = {
+    "kvctl get of one key, three members, TLS",
+    "kvctl get --prefix, three members, TLS",
+    "kvctl import",
+    "kvctl apply",
+    "kvctl render",
+    "blocking client: get",
+    "Twisted client: get",
+    "asyncio client: lock",
+    "mounted member: v2 get",
+    "proxy: large range",
+    "proxy: new connection",
+}
 # The failover cases in the chart, with their labels.
 FAULT_LABELS = {
     "3 members, crash": "The leader's process is killed",
@@ -37,8 +48,6 @@ _ALL_FAULT_LABELS = FAULT_LABELS | {
 _TABLE = re.compile(r"^\.\. table:: (.+)\n\n(?: .*\n)+", re.MULTILINE)
 
 Rows = list[list[str]]
-# The CPU milliseconds of each round, by row, server and ascending number of keys.
-GrowthRounds = dict[str, dict[str, dict[str, list[float]]]]
 
 
 @attrs.frozen
@@ -53,8 +62,7 @@ class Results:
     :ivar pure: the same for the pure-Python build.
     :ivar failovers: the cells of ``failover.summarize``, for kvd and for etcd, by case.
     :ivar sizes: the table of each store size, smallest first.
-    :ivar growth: the table of the growth benchmark.
-    :ivar writes: the table of ``writes.json``, which includes the flushes per write.
+    :ivar tools: the rows of ``bench tools``, as saved.
     """
 
     etcd: str
@@ -64,8 +72,7 @@ class Results:
     pure: dict[tuple[str, str], dict[str, Any]]
     failovers: dict[str, Rows]
     sizes: list[Rows]
-    growth: Rows
-    writes: Rows
+    tools: list[dict[str, Any]]
 
     @classmethod
     def read(cls, directory: Path = PUBLISHED) -> Self:
@@ -75,14 +82,11 @@ class Results:
         :raises ValueError: runs that share a table used different etcd releases.
         """
         native, pure, failovers, sizes, servers = {}, {}, {}, [], set()
-        v2_servers, failover_servers, growth, writes = set(), set(), [], []
+        v2_servers, failover_servers, tools = set(), set(), []
         for file in sorted(directory.glob("*.json")):
             run = json.loads(file.read_text(encoding="utf-8"))
-            if "growth" in run:
-                growth = growth_table(run["growth"], run["etcd"])
-                continue
-            if file.name == "writes.json":
-                writes = _writes_table(run["figures"])
+            if "tools" in run:
+                tools += run["tools"]
                 continue
             for figure in run["figures"]:
                 build = native if run["build"]["compiled"] else pure
@@ -114,8 +118,7 @@ class Results:
             pure,
             failovers,
             sizes,
-            growth,
-            writes,
+            tools,
         )
 
     def tables(self) -> dict[str, Rows]:
@@ -124,10 +127,9 @@ class Results:
             SECURE: self._throughput(SECURE),
             SINGLE: self._throughput(SINGLE),
             V2: self._throughput(V2),
-            WRITES: self.writes,
-            GROWTH: self.growth,
             FAILOVER: self._failover(),
             "Store size (kvd / etcd)": self._sizing(),
+            TOOLS: self._tools(),
         }
 
     def describe_chart(self) -> str:
@@ -138,15 +140,44 @@ class Results:
 
     def _throughput(self, setup: str) -> Rows:
         etcd = self.etcd_v2 if setup == V2 else self.etcd
-        ratios = ["Native ratio", "Pure-Python ratio"]
-        rows = [["Workload", "Native", f"etcd {etcd}", *ratios]]
+        rows = [
+            [
+                *("Workload", "Native", f"etcd {etcd}", "Native ratio"),
+                *("Pure-Python ratio", "p99, ms"),
+            ]
+        ]
         for key, figure in self.native.items():
             if key[0] == setup:
                 rates = _medians(figure, "value", ",.0f")
-                pure = _ratio(self.pure[key]["ratios"]) if key in self.pure else ""
-                rows.append([key[1], *rates, _ratio(figure["ratios"]), pure])
-        has_pure = any(row[-1] for row in rows[1:])
-        return rows if has_pure else [row[:-1] for row in rows]
+                pure = (
+                    f"{median(self.pure[key]['ratios']):.2f}"
+                    if key in self.pure
+                    else ""
+                )
+                p99 = " / ".join(_medians(figure, "slowest_ms", ".1f"))
+                has_p99 = any(result["slowest_ms"] for result in figure["kvd"])
+                ratio = format_ratio(figure["ratios"])
+                rows.append([key[1], *rates, ratio, pure, p99 if has_p99 else ""])
+        columns = (column for column in zip(*rows, strict=True) if any(column[1:]))
+        return [list(row) for row in zip(*columns, strict=True)]
+
+    def _tools(self) -> Rows:
+        rows = [["Operation", "Items", "kvd, ms", "Peer", "Ratio"]]
+        for tool in self.tools:
+            if is_published_tool(tool["name"], tool["goal"]):
+                large = tool["large"]
+                pairs = zip(large["kvd"], large["peer"], strict=False)
+                ratios = [ours / theirs for ours, theirs in pairs]
+                rows.append(
+                    [
+                        tool["name"],
+                        f"{large['items']:,}",
+                        f"{median(large['kvd']) * 1e3:,.0f}",
+                        tool["peer"],
+                        f"{median(ratios):.2f}" if ratios else "",
+                    ]
+                )
+        return rows
 
     def _failover(self) -> Rows:
         """Return the medians and ranges of all failover cases."""
@@ -168,34 +199,9 @@ class Results:
         return rows
 
 
-def growth_table(rounds: GrowthRounds, etcd: str) -> Rows:
-    """Return the medians at each size, and the paired ratios at the largest size."""
-    first = next(iter(rounds.values()))
-    builds, sizes = [it for it in (NATIVE, PURE) if it in first], list(first[ETCD])
-    title = "N = " + " / ".join(f"{int(size):,}" for size in sizes)
-    rows = [[title, *builds, f"etcd {etcd}", *(f"{build} ratio" for build in builds)]]
-    for name, times in rounds.items():
-        row = [name]
-        for server in (*builds, ETCD):
-            medians = (median(times[server][size]) for size in sizes)
-            row.append(" / ".join(map(_milliseconds, medians)))
-        for build in builds:
-            pairs = zip(times[ETCD][sizes[-1]], times[build][sizes[-1]], strict=True)
-            row.append(_ratio([theirs / ours for theirs, ours in pairs]))
-        rows.append(row)
-    return rows
-
-
-def _writes_table(figures: list[dict[str, Any]]) -> Rows:
-    etcd = f"etcd {figures[0]['release']}"
-    rows = [["Workload", "Members", "Native", etcd, "Ratio", "Flushes (kvd / etcd)"]]
-    for figure in figures:
-        setup, workload = _workload(figure["name"])
-        members = "3, mTLS" if setup == SECURE else "1"
-        rates = _medians(figure, "value", ",.0f")
-        flushes = " / ".join(_medians(figure, "flushes", ".2f"))
-        rows.append([workload, members, *rates, _ratio(figure["ratios"]), flushes])
-    return rows
+def is_published_tool(name: str, goal: float | None) -> bool:
+    """Return True if the page shows this row of ``bench tools``."""
+    return goal is not None or name in NOTABLE_TOOLS
 
 
 def _medians(figure: dict[str, Any], field: str, form: str) -> list[str]:
@@ -204,10 +210,6 @@ def _medians(figure: dict[str, Any], field: str, form: str) -> list[str]:
         format(median(result[field] for result in figure[server]), form)
         for server in ("kvd", "etcd")
     ]
-
-
-def _milliseconds(value: float) -> str:
-    return f"{value:,.0f}" if round(value, 1) >= 10 else f"{value:#.2g}"
 
 
 def _workload(name: str) -> tuple[str, str]:
@@ -224,7 +226,8 @@ def _with_range(middle: str, least: str, most: str) -> str:
     return f"{int(middle):,}{spread}"
 
 
-def _ratio(ratios: list[float]) -> str:
+def format_ratio(ratios: list[float]) -> str:
+    """Format the median and the range of the rounds' ratios."""
     form = ".0f" if min(ratios) >= 10 else ".2f"
     return f"{median(ratios):{form}} ({min(ratios):{form}} to {max(ratios):{form}})"
 

@@ -41,7 +41,7 @@ _RECIPES = (
     "registry",
     "configuration",
 )
-_RECIPE_ITEMS = 200
+_RECIPE_ITEMS = 100
 
 
 @attrs.frozen

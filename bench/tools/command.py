@@ -13,7 +13,7 @@ import attrs
 
 from bench.conditions import etcd_version, has_v2, observe_machine, use_build
 from bench.disks import RESULTS
-from bench.report import ROOT
+from bench.report import ROOT, is_published_tool
 from bench.table import BenchFailed
 from bench.tools import (
     admin_rows,
@@ -44,7 +44,7 @@ QUICK = (0.01, 0.1)
 _ETCD_3_5 = ROOT / "build" / "etcd-3.5"
 
 
-def select_rows(only: str, *, goals: bool) -> list[Row]:
+def select_rows(only: str, *, goals: bool, published: bool = False) -> list[Row]:
     """Return the rows whose names contain one of the alternatives in ``only``."""
     texts = only.lower().split("|")
     return [
@@ -52,6 +52,7 @@ def select_rows(only: str, *, goals: bool) -> list[Row]:
         for row in ROWS
         if any(text in row.name.lower() for text in texts)
         and (row.goal is not None or not goals)
+        and (is_published_tool(row.name, row.goal) or not published)
     ]
 
 
@@ -63,6 +64,7 @@ def _arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("--quick", action="store_true", help="use a tenth of the large input")
     add("--goals", action="store_true", help="run only the rows that have a goal")
+    add("--published", action="store_true", help="run only the manual's rows")
     add(
         "--only",
         default="",
@@ -96,7 +98,9 @@ def _arguments() -> argparse.Namespace:
 
 def main() -> int:
     arguments = _arguments()
-    rows = select_rows(arguments.only, goals=arguments.goals)
+    rows = select_rows(
+        arguments.only, goals=arguments.goals, published=arguments.published
+    )
     if not rows:
         print(f"no row name contains {arguments.only!r}", file=sys.stderr)
         return 2

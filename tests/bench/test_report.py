@@ -1,4 +1,4 @@
-"""The performance page and the README's chart show the published results."""
+"""The performance page and its chart show the published results."""
 
 from __future__ import annotations
 
@@ -11,14 +11,16 @@ from bench.failover import CASES
 from bench.report import (
     CHART,
     FAILOVER,
+    NOTABLE_TOOLS,
     PAGE,
     PUBLISHED,
-    ROOT,
     SINGLE,
+    TOOLS,
     V2,
     Results,
     fill_tables,
 )
+from bench.tools.command import ROWS
 
 OUTDATED = "run python -m bench publish"
 
@@ -30,16 +32,14 @@ def test_performance_page_shows_the_published_results():
     assert fill_tables(page, results) == page, OUTDATED
 
 
-def test_readme_chart_was_drawn_from_the_published_results():
-    readme = (ROOT / "README.rst").read_text(encoding="utf-8")
-    assert f".. image:: {CHART.relative_to(ROOT)}" in readme
+def test_chart_was_drawn_from_the_published_results():
     chart = html.unescape(CHART.read_text(encoding="utf-8"))
     assert Results.read().describe_chart() in chart, OUTDATED
 
 
 def test_results_against_different_etcd_releases_are_rejected(tmp_path):
     shutil.copytree(PUBLISHED, tmp_path, dirs_exist_ok=True)
-    file = tmp_path / "sizing.json"
+    file = tmp_path / "sizing-small-keys.json"
     file.write_text(file.read_text().replace(Results.read().etcd, "3.0.0"))
     with pytest.raises(ValueError, match="one etcd release"):
         Results.read(tmp_path)
@@ -59,3 +59,8 @@ def test_every_failover_case_is_published():
     names = {case.name.removeprefix("failover with ") for case in CASES}
     assert set(results.failovers) == names
     assert len(results.tables()[FAILOVER]) == 1 + len(names)
+
+
+def test_every_tool_with_a_goal_or_of_note_is_published():
+    names = {row.name for row in ROWS if row.goal is not None} | NOTABLE_TOOLS
+    assert {name for name, *_ in Results.read().tables()[TOOLS][1:]} == names
