@@ -188,7 +188,9 @@ ROWS = [
     command_row("alarm disarm", Time("ctl alarm disarm", r"\A\Z")),
     command_row("help", Time("ctl help", "move-leader")),
     *(
-        command_row(f"completion {shell}", Time(f"ctl completion {shell}", "complet"))
+        command_row(
+            f"completion {shell}", Time(f"ctl completion {shell}", "completion")
+        )
         for shell in ("bash", "zsh", "fish")
     ),
     Row(

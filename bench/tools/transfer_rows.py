@@ -7,7 +7,7 @@ from itertools import islice
 
 from bench.tools.clusters import PREFIX, Setup, run_cluster
 from bench.tools.shell import Run, Time
-from bench.tools.trial import Row, Trial, require_equal
+from bench.tools.trial import Row, Step, Trial, require_equal
 from tests.support.servers import ADVERTISED_PEER_URL, call_v3
 
 _TEMPLATE = f"""\
@@ -68,7 +68,7 @@ _PEERS = (
 )
 _EXPORT = Run(f"kvctl export export --prefix {PREFIX}")
 _SNAPSHOT = [Time(_SAVE_ETCD), Run(_VERIFY_ETCD, _HAS_KEYS_ETCD)]
-_MIRROR = [
+_MIRROR: list[Step] = [
     _start_target,
     Time(f"etcdctl make-mirror --prefix {PREFIX} {{target}}", until=_has_mirrored),
     _check_target,
@@ -76,7 +76,7 @@ _MIRROR = [
 
 
 def _copy_row(name: str, line: str, goal: float | None = None) -> Row:
-    steps = [_EXPORT, _start_target, Time(line), _check_target]
+    steps: list[Step] = [_EXPORT, _start_target, Time(line), _check_target]
     return Row(name, steps, _MIRROR, "etcdctl make-mirror", Setup.SOURCE, goal=goal)
 
 
