@@ -93,6 +93,9 @@ class FullCollections:
     _not_before: float = attrs.field(default=0.0, init=False)  # in the reactor's time
     # The lowest resident size since the last collection, or None before the first look.
     _lowest_bytes: int | None = attrs.field(default=None, init=False)
+    # The least client memory in that time. It is part of the lowest resident size, so
+    # only what exceeds it explains any growth.
+    _lowest_client_bytes: int = attrs.field(default=0, init=False)
 
     def start(self, timers: Timers) -> None:
         """Check regularly whether a collection is due."""
@@ -101,7 +104,7 @@ class FullCollections:
     def collect_if_due(self) -> None:
         """Run a full collection if one is due, and schedule the next."""
         client_bytes = self.client_bytes()
-        has_grown = self._has_grown(_RESIDENT_PER_CLIENT_BYTE * client_bytes)
+        has_grown = self._has_grown(client_bytes)
         postponed = _longest_interval(_SECONDS_PER_CLIENT_BYTE * client_bytes)
         started = self._work_seconds()
         waited = started - self._collected_at
@@ -115,6 +118,7 @@ class FullCollections:
             # each collection would leave the process larger.
             self._trim_heap()
         self._lowest_bytes = self._resident() or None
+        self._lowest_client_bytes = client_bytes
         self._collected_at = self._work_seconds()
         self._not_before = self._seconds() + _SPACING_MIN * cost
         pays_off = freed - _YOUNG_OBJECTS >= _PRODUCTIVE_OBJECTS_PER_SECOND * cost
@@ -122,10 +126,12 @@ class FullCollections:
         longest = _longest_interval(cost)
         self._interval_seconds = max(INTERVAL_SECONDS_MIN, min(wanted, longest))
 
-    def _has_grown(self, explained_bytes: int) -> bool:
+    def _has_grown(self, client_bytes: int) -> bool:
         resident = self._resident()
         if not resident:
             return False
         lowest = self._lowest_bytes = min(self._lowest_bytes or resident, resident)
-        growth = resident - lowest - explained_bytes
+        self._lowest_client_bytes = min(self._lowest_client_bytes, client_bytes)
+        charged = client_bytes - self._lowest_client_bytes
+        growth = resident - lowest - _RESIDENT_PER_CLIENT_BYTE * charged
         return growth >= max(GROWTH_BYTES_MIN, lowest // _GROWTH_DIVISOR)

@@ -124,6 +124,28 @@ def test_garbage_is_bounded_while_clients_use_much_memory():
     assert process.peak <= process.live_bytes + 48 * MIB + GROWTH_BYTES_MIN + MIB
 
 
+def test_lasting_client_memory_is_not_counted_twice():
+    process = Process(cost=0.1)
+    process.run(1)
+    process.schedule.client_bytes = lambda: 64 * MIB
+    process.live_bytes += 3 * 64 * MIB
+    process.run(600, size=MIB, objects=1)
+    assert process.peak <= process.live_bytes * 9 // 8 + MIB
+
+
+def test_second_flood_is_not_scanned_either():
+    process = Process(cost=0.1)
+    process.run(1)
+    process.schedule.client_bytes = lambda: 16 * MIB
+    process.live_bytes += 80 * MIB
+    assert process.run(1, load=0) == 1
+    for client_bytes, growth in (0, -48 * MIB), (16 * MIB, 48 * MIB):
+        process.schedule.client_bytes = lambda used=client_bytes: used
+        process.live_bytes += growth
+        process.trim()
+        assert process.run(10, load=0) == 0
+
+
 def test_unknown_resident_size_is_not_taken_for_growth():
     process = Process(cost=0.001)
     for resident in (100 * MIB, 0, 100 * MIB):
