@@ -1,6 +1,7 @@
 """Tests publishing to a ``Topic``, its retention, and its subscriptions."""
 
 import json
+from collections import deque
 
 import pytest
 from twisted.internet.defer import gatherResults
@@ -171,31 +172,29 @@ def test_subscription_after_offset_zero_starts_with_the_oldest_message(
     assert receive(run, subscription, 18) == messages[3:]
 
 
-def test_take_buffered_returns_the_messages_that_have_arrived(
-    run, topic, publish, store
-):
+def moved_from(subscription):
+    subscription.move_buffered(moved := deque())
+    return list(moved)
+
+
+def test_move_buffered_moves_the_messages_that_have_arrived(run, topic, publish, store):
     subscription = topic.subscribe()
     run(subscription.start())
-    assert [*publish("a"), None] == [
-        run(subscription.next()),
-        subscription.take_buffered(),
-    ]
+    assert publish("a") == [run(subscription.next()), *moved_from(subscription)]
     store.put("/t/nested/key", "not a message")
-    messages = publish("bcd")
-    assert [subscription.take_buffered() for _ in range(2)] == messages[:2]
-    assert subscription.position == messages[1].offset
-    subscription.close()
-    assert subscription.take_buffered() is None
+    messages = publish("bcd")[:2]  # The last one is still in transit.
+    assert moved_from(subscription) == messages
+    assert subscription.position == messages[-1].offset
 
 
-def test_take_buffered_returns_only_retained_messages_that_were_fetched(
+def test_move_buffered_moves_only_retained_messages_that_were_fetched(
     run, topic, publish
 ):
     messages = publish("ab")
     subscription = topic.subscribe(after=0)
     run(subscription.start())
-    assert subscription.take_buffered() is None
-    assert [run(subscription.next()), subscription.take_buffered()] == messages
+    assert moved_from(subscription) == []
+    assert [run(subscription.next()), *moved_from(subscription)] == messages
 
 
 def test_retained_messages_may_exceed_the_response_limit_together(member, run, publish):

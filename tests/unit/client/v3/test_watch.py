@@ -1,6 +1,7 @@
 """A v3 watch delivers each revision once and complete, across failures."""
 
 import tracemalloc
+from collections import deque
 
 import pytest
 from twisted.internet.error import ConnectionLost
@@ -410,24 +411,42 @@ def test_slow_consumer_pauses_the_stream(gateway):
     assert not response.paused
 
 
-def test_take_buffered_leaves_it_to_next_to_resume_a_paused_stream(gateway):
+def test_moved_changes_count_toward_the_limit_that_pauses_the_stream(gateway):
     watch = gateway.client(limits=Limits(changes_max=4)).watch(KEYS, after=0)
     watch.next()
     response = open_stream(gateway)
-    response.send_chunk(line(5, *(put("/d/a", revision) for revision in range(1, 6))))
-    assert (watch.take_buffered().revision, watch.revision) == (2, 2)
-    assert (watch.take_buffered(), response.paused) == (None, True)
-    assert (summarize(watch.next()), response.paused) == ((3, "/d/a"), False)
-    assert watch.take_buffered().revision == 4
-    watch.close()
-    assert watch.take_buffered() is None
+    response.send_chunk(line(4, *(put("/d/a", revision) for revision in range(1, 5))))
+    watch.move_buffered(moved := deque())
+    assert ([it.revision for it in moved], response.paused) == ([2, 3, 4], False)
+    response.send_chunk(line(5, put("/d/a", 5)))
+    assert response.paused
+    moved.clear()
+    assert (summarize(watch.next()), response.paused) == ((5, "/d/a"), False)
 
 
-def test_take_buffered_leaves_an_error_for_next(gateway):
+def test_watch_is_not_up_to_date_until_its_moved_changes_are_consumed(gateway):
+    watch = gateway.client(A, limits=Limits(watch_idle_seconds=30)).watch(KEYS, after=0)
+
+    def probe():
+        gateway.clock.advance(30)
+        gateway.last.reply_with(200, {"health": "true"})
+        return watch.current_seconds
+
+    watch.next()
+    open_stream(gateway).send_chunk(line(2, put("/d/a", 1), put("/d/a", 2)))
+    watch.move_buffered(moved := deque())
+    assert probe() is None
+    moved.clear()
+    assert probe() == 60
+
+
+def test_move_buffered_leaves_an_error_for_next(gateway):
     watch = gateway.client().watch(KEYS, after=0)
     watch.next()
-    open_stream(gateway).send_chunk(line(1, put("/d/a", 1)) + b"<html>\n")
-    assert watch.take_buffered() is None
+    changes = line(2, put("/d/a", 1), put("/d/a", 2))
+    open_stream(gateway).send_chunk(changes + b"<html>\n")
+    watch.move_buffered(moved := deque())
+    assert [change.revision for change in moved] == [2]
     with pytest.raises(BadResponse):
         result(watch.next())
 
