@@ -1,17 +1,22 @@
 """A Sphinx extension that generates kvctl's command reference from its help."""
 
+from __future__ import annotations
+
 import inspect
 import re
+from typing import TYPE_CHECKING
 
 import click
 from docutils import nodes
-from sphinx.application import Sphinx
-from sphinx.util.docutils import SphinxDirective
+from docutils.parsers.rst import Directive
 
 from kvd.cli.kvctl.commands import table
 from kvd.cli.kvctl.commands.v2 import table as v2_table
 from kvd.cli.kvctl.commands.v3 import table as v3_table
 from kvd.cli.kvctl.program import Program
+
+if TYPE_CHECKING:  # make test loads this module without Sphinx.
+    from sphinx.application import Sphinx
 
 COMMANDS = {
     "v3": ("kvctl", v3_table.COMMANDS),
@@ -74,14 +79,14 @@ def describe(part: str) -> list[nodes.Node]:
     return sections
 
 
-class KvctlHelp(SphinxDirective):
+class KvctlHelp(Directive):
     """``.. kvctl-help:: PART`` inserts the result of :func:`describe`."""
 
     required_arguments = 1
 
     def run(self) -> list[nodes.Node]:
         # An incremental build repeats this page, because any module may change it.
-        self.env.note_reread()
+        self.state.document.settings.env.note_reread()
         return describe(self.arguments[0])
 
 
