@@ -36,7 +36,7 @@ PACKAGES = "the release's files in dist"
 # MAKEFLAGS holds those of make's command line, which would override the Makefile's.
 NARROWING_VARIABLES = (
     *("*MAKEFLAGS", "TEST_*", "ONLY", "PYTEST_ADDOPTS", "UPGRADE_FROM", "VERSIONS"),
-    *("ITEMS", "MEMORY_MIB", "MINUTES", "QUOTAS"),
+    *("CONNECTIONS", "ITEMS", "MEMORY_MIB", "MINUTES", "QUOTAS", "STORED_KEYS"),
 )
 
 
@@ -87,13 +87,15 @@ COMMON = (
 )
 # What a check depends on if it runs once for each version, apart from its subject.
 ONCE = (*COMMON, "!kvd/*", "kvd/__init__.py", "!newsfragments/*", "!tests/unit/*")
+# The benchmarks, without their results, which are measured again for each release.
+BENCH = ("bench/*", "!bench/published/*", "!bench/baseline.json")
 INTEGRATION = (
     *COMMON,
     *("tests/integration/*", "tests/conformance/*", "tests/long/fresh/runbook.py"),
     *("*.rst", "docs/*", "deploy/*", "bench/*"),
 )
 # The helpers of the integration tests, for a check that runs only some of those tests.
-INTEGRATION_HELPERS = (*ONCE, "tests/integration/*", "!tests/*/test_*.py", "bench/*")
+INTEGRATION_HELPERS = (*ONCE, "tests/integration/*", "!tests/*/test_*.py", *BENCH)
 CGROUPS = ("tests/long/memory_cgroup.py", "tests/fuzzer/*")
 S3_TESTS = ("tests/long/s3/*", "tests/unit/features/backup/*")
 # The subjects that several checks share.
@@ -180,12 +182,12 @@ CHECKS = (
             *ONCE,
             "tests/long/stable_leader.py",
             "tests/long/crowd/clients.py",
-            "bench/*",
+            *BENCH,
             *CONSENSUS,
         ),
         resources=(PORTS, TIMELY_CPU),
     ),
-    Check("soak BUILD=native", (*ONCE, "bench/*", *CONSENSUS), "MINUTES=10"),
+    Check("soak BUILD=native", (*ONCE, *BENCH, *CONSENSUS), "MINUTES=10"),
     # These two run every integration test on the native build.
     Check(
         "delays BUILD=native SEED={seed}",

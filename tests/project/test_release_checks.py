@@ -209,3 +209,9 @@ def test_new_version_repeats_every_check_but_those_of_kubernetes():
 def test_subject_of_a_check_exists(check):
     for pattern in check.inputs:
         assert not pattern.startswith("kvd/") or any(ROOT.glob(pattern)), pattern
+
+
+def test_published_results_do_not_repeat_the_checks_that_run_benchmarks():
+    repeated = repeated_after("bench/published/v3.json", "bench/baseline.json")
+    assert repeated.isdisjoint({"soak", "stable-leader", "recovery"})
+    assert {"soak", "stable-leader"} <= repeated_after("bench/v3_loads.py")
