@@ -6,8 +6,8 @@ from base64 import b64encode
 
 import pytest
 
-from kvd.cli.kvctl.commands import export
-from kvd.cli.kvctl.commands.du.scans import PAGE_BYTES_MAX
+from kvd.cli.kvctl.apis.range_pages import PAGE_BYTES_MAX
+from kvd.cli.kvctl.commands.export import v3 as export
 from kvd.health.formatting import format_size
 from tests.integration.conftest import require
 from tests.support.polling import until

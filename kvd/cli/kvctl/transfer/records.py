@@ -171,7 +171,15 @@ def encode(line: Line, api: str = "2") -> bytes:
     """
     match line:
         case Record():
-            fields = _encode_record(line, api)
+            is_directory = api == "2" and line.key.endswith(b"/")
+            return encode_key(
+                line.key[:-1] if is_directory else line.key,
+                None if is_directory else line.value or b"",
+                line.revisions.created,
+                line.lease,
+                line.ttl,
+                lossy=line.lossy,
+            )
         case Header():
             prefix = line.prefix.encode("utf-8", "surrogateescape")
             fields = (
@@ -184,22 +192,31 @@ def encode(line: Line, api: str = "2") -> bytes:
     return f"{{{fields}}}\n".encode()
 
 
-def _encode_record(record: Record, api: str) -> str:
-    """Return a record's JSON fields, in a third of the time of ``json.dumps``."""
-    key, value = record.key, record.value or b""
-    if api == "2" and key.endswith(b"/"):
-        fields = f'{_encode_bytes("key", key[:-1])},"dir":true'
-    else:
-        fields = f"{_encode_bytes('key', key)},{_encode_bytes('value', value)}"
-    if record.lease:
-        fields += f',"lease":"{record.lease:016x}"'
-    if record.ttl is not None:
-        fields += f',"ttl":{record.ttl}'
-    if record.lossy:
+def encode_key(
+    key: bytes,
+    value: bytes | None,
+    created: int,
+    lease: int,
+    ttl: int | None,
+    *,
+    lossy: bool = False,
+) -> bytes:
+    """
+    Return the line for a record's fields, in a third of the time of ``json.dumps``.
+
+    :param value: None for a v2 directory, whose key has no final slash here.
+    """
+    content = '"dir":true' if value is None else _encode_bytes("value", value)
+    fields = ""
+    if lease:
+        fields += f',"lease":"{lease:016x}"'
+    if ttl is not None:
+        fields += f',"ttl":{ttl}'
+    if lossy:
         fields += ',"lossy":true'
-    if record.revisions.created:
-        fields += f',"created":{record.revisions.created}'
-    return fields
+    if created:
+        fields += f',"created":{created}'
+    return f"{{{_encode_bytes('key', key)},{content}{fields}}}\n".encode()
 
 
 def _encode_bytes(name: str, data: bytes) -> str:

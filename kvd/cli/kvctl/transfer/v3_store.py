@@ -1,4 +1,4 @@
-"""Reads and writes v3 keys and their leases for a migration, export or import."""
+"""Reads and writes v3 keys and their leases for a migration or an import."""
 
 from __future__ import annotations
 
@@ -231,14 +231,10 @@ class V3Store:
         async for record in self._scan(revision=0):
             yield record
 
-    async def snapshot(self, revision: int = 0) -> tuple[int, AsyncIterator[Record]]:
-        """Return a revision, by default the current one, and the records at it."""
+    async def snapshot(self) -> tuple[int, AsyncIterator[Record]]:
+        """Return the current revision, and the records at it."""
         found = await self._clients.send(
-            self._clients.v3.range,
-            prefix(self._first),
-            limit=1,
-            keys_only=True,
-            revision=revision,
+            self._clients.v3.range, prefix(self._first), limit=1, keys_only=True
         )
         return found.revision, self._scan(found.revision)
 

@@ -36,9 +36,8 @@ def kvctl():
     return run_kvctl
 
 
-@pytest.fixture
-def member(monkeypatch):
-    """A member in memory that receives all of kvctl's requests."""
+def send_requests_to(served, monkeypatch):
+    """Make a member in memory receive all of kvctl's requests."""
 
     def send(_transport, endpoint, request, _deadline):
         sent = served.http.request(
@@ -65,8 +64,14 @@ def member(monkeypatch):
         if not ended:
             raise KeyboardInterrupt
 
-    served = InMemoryMember()
     monkeypatch.setattr(BlockingTransport, "send", send)
+
+
+@pytest.fixture
+def member(monkeypatch):
+    """A member in memory that receives all of kvctl's requests."""
+    served = InMemoryMember()
+    send_requests_to(served, monkeypatch)
     yield served
     # A stream stays open, so its member must stop before the check for leftovers.
     served.stop()

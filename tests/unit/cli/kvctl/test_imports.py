@@ -57,6 +57,12 @@ def test_basic_kvctl_commands_avoid_slow_imports(line):
     assert done.stdout.strip() == ""
 
 
+def test_v3_export_avoids_the_client_library():
+    words = ["--endpoints", "unix:///none", "export", "-"]
+    loaded = subprocess.check_output([sys.executable, "-c", PROGRAM, *words], text=True)
+    assert "twisted" not in loaded
+
+
 def test_only_render_imports_jinja2():
     words = ["--endpoints", "unix:///none", "apply", "/none", "/a/"]
     loaded = subprocess.check_output([sys.executable, "-c", PROGRAM, *words], text=True)

@@ -2,8 +2,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvd.cli.kvctl.commands import export
 from kvd.cli.kvctl.commands.apply import command as apply_command
+from kvd.cli.kvctl.commands.export import v2 as export
 from kvd.cli.kvctl.commands.import_ import command as import_command
 from kvd.cli.kvctl.commands.render import reader
 from kvd.cli.kvctl.transfer import file_transfer

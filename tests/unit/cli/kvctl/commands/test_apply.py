@@ -12,6 +12,7 @@ from kvd.cli.kvctl.transfer.records import Record
 from kvd.client import Attempt
 from kvd.client.errors import Unacknowledged
 from kvd.client.v3 import Client, Put
+from tests.unit.cli.kvctl.conftest import run_kvctl, send_requests_to
 from tests.unit.cli.kvctl.transfer.files import export_file
 
 
@@ -181,11 +182,16 @@ def test_huge_file_is_rejected_unread(transfers, directory, apply):
     assert not transfers.sent
 
 
-def test_export_of_an_earlier_revision_rolls_a_prefix_back(transfers, apply):
+def test_export_of_an_earlier_revision_rolls_a_prefix_back(
+    transfers, apply, monkeypatch
+):
     apply()
     good = transfers.revision()
     transfers.put_v3({"/app/a": "bad", "/app/new": "bad"})
-    export = transfers.run(f"--api 3 export - --prefix /app/ --rev {good}").out.encode()
+    send_requests_to(transfers.member, monkeypatch)
+    export = run_kvctl(
+        "--endpoints=m1", "export", "-", "--prefix=/app/", f"--rev={good}"
+    ).out.encode()
     assert transfers.run("--api 3 apply - /app/ --prune", export).status == 0
     assert transfers.v3_values() == APPLIED
     promoted = transfers.run("--api 3 apply - /live/", export)

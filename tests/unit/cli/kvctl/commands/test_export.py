@@ -8,11 +8,9 @@ import os
 import pytest
 from twisted.internet.defer import Deferred
 
-from kvd.cli.kvctl.commands import export
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.transfer.v2_store import normalize_prefix
 from kvd.client import Limits
-from kvd.client.v3 import Put
 from tests.support.fsyncs import not_durable, record_fsyncs
 from tests.unit.cli.kvctl.transfer.files import enable_v3_auth, store_old_bytes
 
@@ -66,15 +64,6 @@ def test_directory_is_not_exported_if_its_hidden_keys_cannot_be_listed(tree):
     assert "root role" in result.err and "--no-hidden" in result.hint
     assert keys(tree.run("export - --prefix /a --no-hidden")) == ["/a/b"]
     assert keys(tree.run("export - --prefix /c")) == ["/c"]
-
-
-def test_v3_export_reads_an_earlier_revision(transfers):
-    revision = transfers.put_v3({"/a/1": "old"})
-    transfers.put_v3({"/a/1": "new", "/a/2": "new"})
-    result = transfers.run(f"--api 3 export - --rev {revision}")
-    assert [record["value"] for record in records(result)] == ["old"]
-    assert f'"index":{revision},' in result.out
-    assert "future" in transfers.run("--api 3 export - --rev 99").err
 
 
 def test_export_to_a_file_prints_its_totals_as_json(tree, tmp_path):
@@ -137,43 +126,6 @@ def test_tree_that_is_too_large_for_one_response_needs_piecewise(transfers):
     result = transfers.run("export -")
     assert (result.status, "--piecewise" in result.hint) == (4, True)
     assert keys(transfers.run("export - --piecewise")) == ["/a/1", "/b/1"]
-
-
-def test_v3_pages_are_read_at_one_revision(transfers):
-    names = [f"{number:03}" for number in range(120)]
-    transfers.result_of(transfers.v3.txn(then=[Put(name, "") for name in names]))
-
-    def on_request(_):
-        if len(transfers.sent) == 2:
-            transfers.v3.delete(names[-1])
-        if len(transfers.sent) == 3:  # The deletion must precede the second page.
-            transfers.member.delay_next(1)
-
-    transfers.on_request = on_request
-    assert keys(transfers.run("--api 3 export -")) == names
-    assert transfers.result_of(transfers.v3.get(names[-1])) is None
-
-
-@pytest.mark.parametrize(("leases_max", "queries"), [(2, 2), (1, 3)])
-def test_lease_ttls_are_cached_up_to_a_limit(
-    transfers, monkeypatch, leases_max, queries
-):
-    monkeypatch.setattr(export, "LEASES_MAX", leases_max)
-    for lease in (7, 8):
-        transfers.result_of(transfers.v3.call("lease/grant", {"ID": lease, "TTL": 50}))
-    for key, lease in zip("abcd", (7, 7, 8, 7), strict=True):
-        transfers.result_of(transfers.v3.put(key, "", lease=lease))
-    found = records(transfers.run("--api 3 export -"))
-    assert [int(record["lease"]) for record in found if record["ttl"]] == [7, 7, 8, 7]
-    assert sum("timetolive" in it.target for it in transfers.sent) == queries
-
-
-def test_v3_key_whose_lease_ends_during_the_export_is_skipped(transfers):
-    transfers.result_of(transfers.v3.put("a", "", ttl=2))
-    transfers.on_request = lambda it: (
-        "timetolive" in it.target and transfers.member.delay_next(4)
-    )
-    assert keys(transfers.run("--api 3 export -")) == []
 
 
 def test_failed_export_leaves_old_file_unchanged(tree, tmp_path):

@@ -1,0 +1,64 @@
+"""Reads a range of v3 keys with their values, in pages of a bounded size."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from pybase64 import b64decode
+
+from kvd.cli.kvctl.apis.gateway import Message
+from kvd.cli.kvctl.errors import CommandError
+
+PAGE_BYTES_MAX: Final = 8 << 20
+"""A larger response with several keys is abandoned, and requested in smaller pages."""
+_PAGE_BYTES: Final = 3 << 20
+"""The size that the keys and values of a page should have in base64."""
+_PAGE_GROWTH: Final = 4
+
+
+class Page(NamedTuple):
+    """
+    Consecutive keys of a range.
+
+    :ivar kvs: the gateway's ``KeyValue`` messages. The list is cleared before the next
+        page is read.
+    :ivar remaining: the number of keys from the start of this page to the range's end.
+    """
+
+    kvs: list[Message]
+    remaining: int
+
+
+def read_pages(
+    read: Callable[[Message, int], Message], request: Message, keys_max: int
+) -> Iterator[Page]:
+    """
+    Yield the pages of a range request, starting with a single key.
+
+    :param read: sends a range request. It also receives the maximum size of the
+        response, or 0 for the usual one.
+    :raises CommandError: if a request for a single key fails.
+    """
+    start, limit = request["key"], 1
+    while True:
+        bytes_max = PAGE_BYTES_MAX if limit > 1 else 0
+        try:
+            response = read(request | {"key": start, "limit": limit}, bytes_max)
+        except CommandError:
+            if limit == 1:
+                raise
+            # The page may have run into much larger values. That can also show as a
+            # timeout, or as a request that the member sheds.
+            limit = 1
+            continue
+        if not (kvs := response.get("kvs")):
+            return
+        yield Page(kvs, int(response.get("count", 0)))
+        if not response.get("more"):
+            return
+        start = b64decode(kvs[-1]["key"]) + b"\0"
+        size = sum(len(kv["key"]) + len(kv.get("value", "")) for kv in kvs)
+        fitting = len(kvs) * _PAGE_BYTES // size
+        limit = max(1, min(_PAGE_GROWTH * limit, fitting, keys_max))
+        kvs.clear()
