@@ -80,7 +80,9 @@ def read_store_sizes(cluster: Cluster) -> dict[str, int]:
         body = cluster.send(ClientRequest("GET", "/metrics")).body
     except ClusterError:
         return {}
-    metrics = parse_metrics(body.decode("utf-8", "replace"))
+    # Parsing all metrics would take longer than reading a small store.
+    lines = body.decode("utf-8", "replace").split("\n")
+    metrics = parse_metrics("\n".join(line for line in lines if "_bytes " in line))
     total = metrics.get(("etcd_mvcc_db_total_size_in_use_in_bytes", ()))
     live = metrics.get(("kvd_mvcc_live_bytes", ()))  # etcd does not know it.
     sizes = {

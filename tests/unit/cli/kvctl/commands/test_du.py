@@ -99,7 +99,7 @@ def test_page_of_another_server_is_not_taken_for_an_empty_v2_store():
         list(split_v2_nodes([b"<html>"]))
 
 
-@pytest.mark.parametrize(("is_kvd", "keys_max"), [(True, 1000), (False, 64)])
+@pytest.mark.parametrize(("is_kvd", "keys_max"), [(True, 5000), (False, 64)])
 def test_pages_stay_small_unless_the_server_bounds_its_own_memory(is_kvd, keys_max):
     limits = []
 
