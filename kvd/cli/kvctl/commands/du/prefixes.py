@@ -38,17 +38,11 @@ class Usage(NamedTuple):
 
     def is_heavy(self, total: Usage) -> bool:
         """Return whether this exceeds ``SHARE_MIN`` of the total in any respect."""
-        return _is_heavy(self[1:], *total[1:])
-
-
-def _is_heavy(used: tuple[int, int, int], size: int, keys: int, writes: int) -> bool:
-    """Return whether a size, key count or write count is heavy among these totals."""
-    used_size, used_keys, used_writes = used
-    return (
-        used_size > SHARE_MIN * size
-        or used_keys > SHARE_MIN * keys
-        or used_writes > SHARE_MIN * writes
-    )
+        return (
+            self.size_bytes > SHARE_MIN * total.size_bytes
+            or self.keys > SHARE_MIN * total.keys
+            or self.writes > SHARE_MIN * total.writes
+        )
 
 
 class Row(NamedTuple):
@@ -98,6 +92,8 @@ def _find_heavy_nodes(keys: Iterable[Usage]) -> tuple[Usage, list[Usage]]:
     # With named tuples for these, the walk would take three times as long.
     path = [(0, 0, 0, 0)]
     size = count = writes = 0
+    # Lower bounds for a heavy node, from the totals at the latest pruning.
+    size_min = count_min = writes_min = 0
     last = b""
     candidates: list[Usage] = []
     prune_at = _CANDIDATES_MIN
@@ -112,12 +108,17 @@ def _find_heavy_nodes(keys: Iterable[Usage]) -> tuple[Usage, list[Usage]]:
             length, size_before, count_before, writes_before = path.pop()
             if path[-1][0] < shared:  # The new key splits an edge.
                 path.append((shared, size_before, count_before, writes_before))
-            used = size - size_before, count - count_before, writes - writes_before
-            if _is_heavy(used, size, count, writes):
+            if (
+                size - size_before > size_min
+                or count - count_before > count_min
+                or writes - writes_before > writes_min
+            ):
+                used = size - size_before, count - count_before, writes - writes_before
                 candidates.append(Usage(last[:length], *used))
         if len(candidates) >= prune_at:
             total = Usage(b"", size, count, writes)
             candidates = [usage for usage in candidates if usage.is_heavy(total)]
+            size_min, count_min, writes_min = (int(SHARE_MIN * it) for it in total[1:])
             prune_at = 2 * len(candidates) + _CANDIDATES_MIN
         # A leaf is one byte longer than its key, to differ from that key as a prefix.
         if not is_same_leaf:
