@@ -122,15 +122,16 @@ def save(context: Context) -> None:
         cluster_id, point, received = _download(context, "snapshot")
 
         def upload_parts() -> Iterator[bytes]:
-            part, size = bytearray(), 0
+            part: list[bytes] = []
+            size = uploaded = 0
             for chunk in _verify_chunks(received):
-                part += chunk
+                part.append(chunk)
                 size += len(chunk)
                 progress(size, None, f"saved {size >> 20} MiB")
-                if len(part) >= OBJECT_BYTES:
-                    yield bytes(part)
-                    part.clear()
-            yield bytes(part)
+                if size - uploaded >= OBJECT_BYTES:
+                    yield b"".join(part)
+                    part, uploaded = [], size
+            yield b"".join(part)
 
         if store is None:
             try:

@@ -5,6 +5,10 @@ from __future__ import annotations
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from http.client import HTTPResponse
+from io import BufferedReader, BytesIO
+from itertools import islice
+from unittest.mock import Mock
 
 import pytest
 
@@ -94,6 +98,23 @@ def test_streamed_response_yields_lines_until_connection_is_lost():
     lines = stream_lines("torn", body_bytes_max=1000)
     assert next(lines) == EVENT
     with pytest.raises(EndpointFailed):
+        next(lines)
+
+
+@pytest.mark.parametrize("read_bytes", [1, 7, 1000])
+def test_lines_are_split_wherever_reads_end(monkeypatch, read_bytes):
+    body = b"HTTP/1.1 200 OK\r\n\r\nfirst\r line\n\n\nb\nthird line\ntorn"
+    response = HTTPResponse(Mock(makefile=lambda _: BufferedReader(BytesIO(body))))
+    response.begin()
+    monkeypatch.setattr("kvd.cli.kvctl.connection.transport._READ_BYTES", read_bytes)
+    for method in ("connect", "request"):
+        monkeypatch.setattr(BlockingConnection, method, Mock())
+    monkeypatch.setattr(BlockingConnection, "getresponse", lambda _: response)
+    request = ClientRequest("GET", "/", streamed=True)
+    transport = make_transport(body_bytes_max=8 * 12)
+    lines = transport.send(parse_endpoint("http://m1:1"), request, None).lines
+    assert list(islice(lines, 3)) == [b"first\r line\n", b"b\n", b"third line\n"]
+    with pytest.raises(EndpointFailed, match="closed the response stream"):
         next(lines)
 
 
