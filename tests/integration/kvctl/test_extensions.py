@@ -443,7 +443,7 @@ def test_interrupted_import_can_be_resumed(three, tmp_path):
     assert status == 130
     assert "Traceback" not in err
     assert "run the command again to resume" in err
-    far = int(out.split()[0])
+    far = int(out.removeprefix("at least ").split()[0])
     assert 2 < far < count
     assert three[0].fetch(f"/v2/keys/long/{far - 2}?quorum=true")[0] == 200
     # Resume with the same file, shortened to 50 records beyond the imported part.

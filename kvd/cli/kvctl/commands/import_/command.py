@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -68,21 +69,17 @@ def _report_afterward(
     context: Context, importer: Importer, count: int
 ) -> Iterator[None]:
     """Print how many keys were created, replaced or skipped, even after an error."""
+    is_interrupted = False
     try:
         yield
+    except KeyboardInterrupt:
+        is_interrupted = True
+        raise
     finally:
-        would, counts = (
-            "would be " if context.is_set("dry-run") else "",
-            importer.counts,
-        )
-        summary = ", ".join(
-            f"{counts[it]} {would}{it.value}" for it in ImportOutcome if counts[it]
-        )
-        if context.output == "json":
-            totals = {it.name.lower(): counts[it] for it in ImportOutcome}
-            context.print_json({**totals, "records": count, "dry_run": bool(would)})
-        else:
-            context.print_lines(f"{summary or 'nothing imported'}; {count} in the file")
+        counts = importer.counts.copy()  # The library's thread may still be counting.
+        may_be_short = is_interrupted or importer.has_lost_response
+        is_exact = not may_be_short or counts.total() == count
+        _print_summary(context, counts, count, is_exact=is_exact)
         for note in importer.notes:
             context.warn(f"kvctl: {note}")
         if counts.total() < count:
@@ -90,6 +87,29 @@ def _report_afterward(
                 "kvctl: the import stopped; run the command again to resume (keys that "
                 "were already imported are left unchanged)"
             )
+
+
+def _print_summary(
+    context: Context, counts: Counter[ImportOutcome], records: int, *, is_exact: bool
+) -> None:
+    """
+    Print the number of records with each outcome.
+
+    :param is_exact: False if writes without a response may be missing from the counts.
+    """
+    is_dry = context.is_set("dry-run")
+    if context.output == "json":
+        totals = {it.name.lower(): counts[it] for it in ImportOutcome}
+        context.print_json(
+            {**totals, "records": records, "dry_run": is_dry, "exact": is_exact}
+        )
+        return
+    bound, would = "" if is_exact else "at least ", "would be " if is_dry else ""
+    summary = ", ".join(
+        f"{bound}{counts[it]} {would}{it.value}" for it in ImportOutcome if counts[it]
+    )
+    nothing = "nothing imported" if is_exact or is_dry else "nothing confirmed"
+    context.print_lines(f"{summary or nothing}; {records} in the file")
 
 
 def _parse_conflict_policy(context: Context) -> ImportOutcome:

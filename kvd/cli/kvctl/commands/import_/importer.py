@@ -20,7 +20,7 @@ from kvd.cli.kvctl.transfer.clients import ClusterClients, run_concurrently
 from kvd.cli.kvctl.transfer.records import Header, Record
 from kvd.cli.kvctl.transfer.v2_store import V2Store
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
-from kvd.client import ClientError, NoResponse, RequestRejected
+from kvd.client import ClientError, KeysError, NoResponse, RequestRejected
 from kvd.client.v2 import NotADirectory, NotAFile
 
 NOTES_MAX: Final = 20
@@ -55,6 +55,12 @@ class _FileLeases(LeaseMirror):
         return max(1, self.ttls[lease_id])
 
 
+def _is_rejection(error: ClientError) -> bool:
+    """Return whether a member has responded that it did not apply a request."""
+    is_rejected = isinstance(error, RequestRejected | KeysError)
+    return is_rejected and not isinstance(error, NoResponse)
+
+
 def _split(
     lines: Iterable[_Line], keys_max: int, keys_min: int = 1
 ) -> Iterator[list[_Line]]:
@@ -82,6 +88,7 @@ class Importer:
     :param lossy: True to also write records that are marked as lossy.
     :param dry: True to determine the outcomes without writing.
     :ivar notes: messages about the first ``NOTES_MAX`` conflicting or omitted records.
+    :ivar has_lost_response: True if a write may have been applied without a response.
     """
 
     _clients: ClusterClients
@@ -92,6 +99,7 @@ class Importer:
     _dry: bool = False
     counts: Counter[ImportOutcome] = attrs.field(factory=Counter, init=False)
     notes: list[str] = attrs.field(factory=list, init=False)
+    has_lost_response: bool = attrs.field(default=False, init=False)
     _batch_keys_max: int = attrs.field(default=_BATCH_KEYS_MAX, init=False)
     _leases: _FileLeases = attrs.field(init=False)
     _store: V2Store | V3Store = attrs.field(init=False)
@@ -168,8 +176,9 @@ class Importer:
                     for number, _ in batch:
                         del remaining[number]
             except ClientError as error:
-                is_rejected = isinstance(error, RequestRejected)
-                if is_rejected and not isinstance(error, NoResponse):
+                if not _is_rejection(error):
+                    self.has_lost_response = True
+                else:
                     # The cluster may have lower limits than the default ones.
                     self._batch_keys_max = min(self._batch_keys_max, len(batch) // 2)
 
@@ -207,6 +216,7 @@ class Importer:
         try:
             outcome = await self._import_record(record)
         except ClientError as error:
+            self.has_lost_response |= not _is_rejection(error)
             failure = library_error(error, SERVER_ERROR)
             text = "\n".join(map(printable, failure.text.split("\n")))
             raise CommandError(f"{where}: {text}", SERVER_ERROR, failure.hint) from None

@@ -6,14 +6,16 @@ import json
 import os
 
 import pytest
-from twisted.internet.defer import fail
+from twisted.internet.defer import Deferred, fail
 
 from kvd.cli.kvctl.commands.import_.importer import NOTES_MAX
+from kvd.cli.kvctl.transfer import file_transfer
 from kvd.cli.kvctl.transfer.records import Record, Revisions
 from kvd.client import RequestRejected
 from kvd.client.v2 import Client
 from kvd.client.v3 import Client as V3Client
 from kvd.client.v3 import prefix
+from tests.unit.cli.kvctl.fake_transport import make_context
 from tests.unit.cli.kvctl.transfer.files import (
     export_file,
     store_old_bytes,
@@ -208,6 +210,7 @@ def test_overwrite_is_not_resent_after_a_lost_response(transfers, api):
     file = export_file(v2_record("/p/a", b"new"), api=api)
     result = transfers.run(line, file)
     assert (result.status, len(transfers.sent)) == (4, overwrite)
+    assert result.out == "nothing confirmed; 1 in the file\n"
     assert "run the command again to resume" in result.err
     assert transfers.run(line, file).out.startswith("1 unchanged")
 
@@ -343,6 +346,48 @@ def test_unordered_import_names_the_line_at_which_the_cluster_was_lost(transfers
     result = import_unordered(transfers, MANY)
     assert result.status == 4
     assert f"line 2: /p/000: {transfers.member.url}: " in result.err
+
+
+def interrupt_import(transfers, monkeypatch, batches, flags=""):
+    """Press Ctrl-C while the response to a batch is on its way; return the output."""
+    txn, applied = V3Client.txn, []
+
+    def withhold_last_response(client, **arguments):
+        def on_applied(response):
+            applied.append(response)
+            return Deferred() if len(applied) == batches else response
+
+        return txn(client, **arguments).addCallback(on_applied)
+
+    def run_until_ctrl_c(coroutine):
+        Deferred.fromCoroutine(coroutine)
+        transfers.member.advance(1)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(V3Client, "txn", withhold_last_response)
+    monkeypatch.setattr(file_transfer, "run_coroutine", run_until_ctrl_c)
+    file = export_file(*MANY, api="3")
+    context = make_context(f"--api 3 import - --unordered {flags}", stdin=file)
+    with pytest.raises(KeyboardInterrupt):
+        context.handler(context)
+    assert len(transfers.v3_values()) == 128 * batches
+    return context.streams.out.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("batches", "summary"), [(1, "nothing confirmed"), (2, "at least 128 created")]
+)
+def test_summary_after_ctrl_c_allows_for_the_batch_in_flight(
+    transfers, monkeypatch, batches, summary
+):
+    printed = interrupt_import(transfers, monkeypatch, batches)
+    assert printed == f"{summary}; 300 in the file\n"
+
+
+def test_json_summary_says_whether_its_counts_are_exact(transfers, monkeypatch):
+    assert json.loads(import_unordered(transfers, [], "-w json").out)["exact"]
+    found = json.loads(interrupt_import(transfers, monkeypatch, 2, "-w json"))
+    assert (found["created"], found["exact"]) == (128, False)
 
 
 def test_directory_with_a_ttl_is_written_before_its_contents(transfers):
