@@ -111,6 +111,13 @@ class ErrorKind(Enum):
     # Only kvctl acts on these. They come last, because the first match counts.
     CERTIFICATE_AT_GATEWAY = ("CommonName of client sending a request against gateway",)
     FUTURE_REVISION = ("is a future revision",)
+    MEMBER_EXISTS = (
+        "member ID already exist",
+        "Peer URLs already exists",
+        "membership: ID exists",
+        "membership: peerURL exists",
+    )
+    """A new member's ID is a hash of its peer URLs and the current second."""
     MEMBER_NOT_FOUND = ("member not found",)
     NO_LEADER = ("no leader", "RAFT NO LEADER")
     NO_USER = ("user name is empty",)

@@ -1,5 +1,6 @@
 """Clients recognize the errors that members send."""
 
+from kvd.frontend.v2.members import _CONFLICTS
 from kvd.frontend.v3.auth.v2_auth_guard import V2_ROOT_REQUIRED
 from kvd.frontend.v3.gateway.handler import BODY_TOO_LARGE
 from kvd.net.admission.control import SHED
@@ -13,7 +14,7 @@ def test_every_text_of_an_error_kind_is_in_an_error_of_the_server():
     known = vars(rpc_errors).values()
     errors = [error for error in known if isinstance(error, rpc_errors.Rejection)]
     sent = [error.text for error in (*errors, V2_ROOT_REQUIRED, BODY_TOO_LARGE)]
-    sent += [INSUFFICIENT, SHED]
+    sent += [INSUFFICIENT, SHED, *_CONFLICTS.values()]
     unsent = {
         text
         for kind in ErrorKind

@@ -7,6 +7,7 @@ import pytest
 from kvd.cli.kvctl.commands.member import new_member_environment
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.health.member import Member
+from kvd.store.mvcc import rpc_errors
 from tests.unit.cli.kvctl.fake_transport import make_context, run, run_command
 
 ONE = {
@@ -179,6 +180,21 @@ def test_membership_change_rejected_by_v3_as_invalid_is_not_retried_through_v2()
     message = "Peer URLs already exists"
     result = run("member add two http://b:1", (400, {"message": message}))
     assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
+
+
+@pytest.mark.parametrize(
+    "responses",
+    [
+        [(400, {"message": rpc_errors.MEMBER_EXIST.text})],
+        [(400, {"message": rpc_errors.PEER_URL_EXIST.text})],
+        [NOT_SERVED, (409, {"message": "membership: ID exists"})],
+        [NOT_SERVED, (409, {"message": "membership: peerURL exists"})],
+    ],
+)
+def test_repeated_member_add_says_how_to_continue(responses):
+    result = run("member add two http://b:1", *responses)
+    assert result.status == 1
+    assert "already has this peer URL; see kvctl member list" in result.hint
 
 
 def test_member_add_prints_the_v2_api_error_if_the_v3_gateway_is_disabled():
