@@ -136,9 +136,9 @@ def run(context: Context) -> None:
     accounts = backup.state.v3.accounts
     if accounts.enabled and not all(u.password_hash for u in accounts.users.values()):
         context.print_lines(
-            "some users have only certificates, so give the member an https client "
-            "URL, --client-cert-auth, --trusted-ca-file, and either --auto-tls or its "
-            "own certificate"
+            "some users have no password; if they log in with certificates, give the "
+            "member an https client URL, --client-cert-auth, --trusted-ca-file, and "
+            "either --auto-tls or its own certificate"
         )
 
 

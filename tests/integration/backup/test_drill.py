@@ -44,7 +44,7 @@ def save_backup(reader):
 
 def test_drill_reads_a_backup_whose_users_have_only_certificates(reader):
     save_backup(reader)
-    advice = "...\nsome users have only certificates, ... --client-cert-auth, ...\n"
+    advice = "...\nsome users have no password; if they ... --client-cert-auth, ...\n"
     reader.type([Line("kvd restore saved --data-dir drill.kvd", advice)])
 
     (line,) = named_block(PAGE, "start").lines

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
+from twisted.logger import LogLevel, capturedLogs
 from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable, UnavailableReason
@@ -151,6 +152,16 @@ def test_user_without_a_password_cannot_be_given_a_hash(no_auth):
     request.options.no_password = True
     no_auth.call("UserAdd", request)
     assert not no_auth.v3.accounts.users["ann"].password_hash
+
+
+def test_warning_about_root_without_a_password_allows_for_an_embedding_site(no_auth):
+    options = pb.UserAddOptions(no_password=True)
+    no_auth.call("UserAdd", pb.AuthUserAddRequest(name="root", options=options))
+    no_auth.call("UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
+    with capturedLogs() as events:
+        no_auth.call("AuthEnable", pb.AuthEnableRequest())
+    (warning,) = (it for it in events if it["log_level"] is LogLevel.warn)
+    assert "certificate, or an application that embeds" in warning["log_format"]
 
 
 class SlowThreads(list):
