@@ -47,8 +47,9 @@ def test_results_against_different_etcd_releases_are_rejected(tmp_path):
 
 def test_v2_table_names_its_own_etcd_release(tmp_path):
     shutil.copytree(PUBLISHED, tmp_path, dirs_exist_ok=True)
-    file, published = tmp_path / "v2.json", Results.read()
-    file.write_text(file.read_text().replace(published.etcd_v2, "3.0.0"))
+    published = Results.read()
+    for file in tmp_path.glob("v2*.json"):
+        file.write_text(file.read_text().replace(published.etcd_v2, "3.0.0"))
     tables = Results.read(tmp_path).tables()
     assert "etcd 3.0.0" in tables[V2][0]
     assert f"etcd {published.etcd}" in tables[SINGLE][0]
