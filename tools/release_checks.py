@@ -113,6 +113,13 @@ KUBERNETES = (
 
 # CI runs make test-all, so it is not repeated here.
 CHECKS = (
+    # This must end before another check creates a mount namespace, whose copy of a
+    # mount would keep a file system alive after its simulated power failure.
+    Check(
+        "file-systems BUILD=native",
+        (*ONCE, "tests/long/file_systems.py", *DISK),
+        resources=(PORTS, TIMELY_CPU, PACKAGES),
+    ),
     Check(
         "kubernetes BUILD=native ELECTION_TIMEOUT=5000",
         KUBERNETES,
@@ -141,7 +148,6 @@ CHECKS = (
         (*ONCE, *CGROUPS, "tests/long/disk_budget.py", *S3_TESTS, *DISK),
         "QUOTAS=5",
     ),
-    Check("file-systems BUILD=native", (*ONCE, "tests/long/file_systems.py", *DISK)),
     Check(
         "large-queue BUILD=native",
         (
