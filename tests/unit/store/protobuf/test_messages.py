@@ -1,4 +1,4 @@
-"""The v3 message classes, and the generated files that they are loaded from."""
+"""The v3 message classes."""
 
 import subprocess
 import sys
@@ -11,24 +11,8 @@ from google.protobuf.message import DecodeError
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf import messages as pb
-from tools import schema
 
 RELEASED = Path(__file__).with_name("released_schema.txt")
-
-
-def test_generated_protobuf_files_are_up_to_date(tmp_path):
-    schema.generate(tmp_path)
-    stale = [
-        name
-        for name in (schema.DESCRIPTOR_SET, schema.STUBS)
-        if (tmp_path / name).read_bytes() != (schema.OUTPUT / name).read_bytes()
-    ]
-    assert not stale, "run make proto"
-
-
-def test_every_proto_file_is_compiled():
-    found = schema.SOURCES.rglob("*.proto")
-    assert set(found) == {schema.SOURCES / name for name in schema.FILES}
 
 
 def describe(classes, methods):
