@@ -23,6 +23,7 @@ from kvd.cli.kvctl.errors import (
 from kvd.cli.kvctl.streams import Streams
 from kvd.client import Attempt, NoResponse
 from kvd.net.client_protocol import ErrorKind
+from tests.support.stack import TOO_DEEP, call_on_fixed_stack
 from tests.unit.cli.kvctl.fake_transport import Terminal
 
 
@@ -143,7 +144,7 @@ def test_wording_of_an_error_selects_no_hint():
     ("status", "body", "expected"),
     [
         (401, b"log in", "HTTP status 401 Unauthorized: 'log in'"),
-        (200, b"[" * 200_000, "nested too deeply"),
+        (200, b"[" * TOO_DEEP, "nested too deeply"),
     ],
     ids=["a site's denial", "deep nesting"],
 )
@@ -152,7 +153,10 @@ def test_response_that_is_not_from_the_api_is_explained(
 ):
     response = EndpointResponse("http://m1", status, {}, body)
     monkeypatch.setattr(BlockingTransport, "send", lambda *_: response)
-    assert expected in run_with_stderr("--api", "3", "get", "a", err=io.StringIO())[1]
+    _, err = call_on_fixed_stack(
+        lambda: run_with_stderr("--api", "3", "get", "a", err=io.StringIO())
+    )
+    assert expected in err
 
 
 def test_key_in_an_error_message_does_not_select_a_hint():
