@@ -668,8 +668,18 @@ def forced(site):
 
 
 def rows_in(log):
-    """Return the findings of the rows whose messages are in a log, in table order."""
-    return [finding for finding, _, texts in ROWS if all(text in log for text in texts)]
+    """
+    Return the findings of the rows whose messages are in a log, in table order.
+
+    A member that serves may have waited for a slow peer first, which does not count.
+    """
+    has_served = "ready to serve" in log
+    return [
+        finding
+        for finding, outcome, texts in ROWS
+        if all(text in log for text in texts)
+        and not (has_served and outcome.startswith("Waits"))
+    ]
 
 
 def test_every_setup_has_its_row_in_the_table():
