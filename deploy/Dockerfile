@@ -5,15 +5,14 @@
 #
 # Set options as environment variables (KVD_NAME, KVD_INITIAL_CLUSTER, ...) or as flags
 # after the image name. deploy/compose.yml runs a three-member cluster.
-FROM debian:trixie-slim AS build
-RUN apt-get update && apt-get install --no-install-recommends -y \
-    ca-certificates gcc make python3-dev python3-venv
+FROM python:3.15-slim-trixie AS build
+RUN apt-get update && apt-get install --no-install-recommends -y gcc libc6-dev make
 WORKDIR /source
 COPY Makefile constraints.txt setup.py pyproject.toml README.rst LICENSE /source/
 COPY tools/environment.py /source/tools/
 COPY kvd /source/kvd
 COPY twisted /source/twisted
-# Compile the hot paths to native code, as for the Debian packages. With
+# Compile the hot paths to native code, as for the Debian package. With
 # --build-arg NATIVE=no, the build saves several minutes and kvd runs as plain Python.
 ARG NATIVE=yes
 RUN package=. && if [ "${NATIVE:-}" != no ]; then \
@@ -21,11 +20,9 @@ RUN package=. && if [ "${NATIVE:-}" != no ]; then \
     fi && python3 -m venv /opt/kvd && /opt/kvd/bin/pip install --no-cache-dir \
         --constraint constraints.txt "${package}[s3]"
 
-FROM debian:trixie-slim
-# Continuous backup needs the CA certificates to verify an S3 endpoint.
-RUN apt-get update && apt-get install --no-install-recommends -y ca-certificates python3 \
-    && rm -rf /var/lib/apt/lists/* \
-    && groupadd --system --gid 999 kvd \
+# This image has the CA certificates, with which continuous backup verifies an S3 endpoint.
+FROM python:3.15-slim-trixie
+RUN groupadd --system --gid 999 kvd \
     && useradd --system --uid 999 --gid kvd --create-home --home-dir /var/lib/kvd \
         --shell /usr/sbin/nologin kvd \
     && chmod 755 /var/lib/kvd

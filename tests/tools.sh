@@ -7,20 +7,19 @@ set -euo pipefail
 declare -A package=(
     [etcd]=etcd-server [etcdctl]=etcd-client [curl]=curl [wrk]=wrk [ip]=iproute2
     [zsh]=zsh [fish]=fish [promtool]=prometheus [systemd-analyze]=systemd
-    [gcc]=gcc [python3-config]=python3-dev [nghttp]=nghttp2-client
+    [gcc]=gcc [nghttp]=nghttp2-client
     [h2load]=nghttp2-client [chromium]=chromium [haproxy]=haproxy [nginx]=nginx
-    [strace]=strace [node]=nodejs [npm]=npm
+    [strace]=strace
 )
 declare -A used_by=(
     [etcd]="conformance tests and bench" [etcdctl]="client tests"
     [curl]="README tests" [wrk]="bench" [ip]="network namespace tests"
     [zsh]="tests of its completion" [fish]="tests of its completion"
     [promtool]="tests of the alerts" [systemd-analyze]="tests of the units"
-    [gcc]="tests of native code" [python3-config]="tests of native code"
+    [gcc]="tests of native code"
     [nghttp]="HTTP/2 tests" [h2load]="HTTP/2 tests and bench"
     [strace]="tests of slow disks" [chromium]="tests of the web page"
     [haproxy]="tests behind proxies" [nginx]="tests behind proxies"
-    [node]="checks with pyright and Biome" [npm]="checks with pyright and Biome"
 )
 
 # Tests compare kvd with etcd 3.4. Debian 13 has a later version, whose responses
@@ -99,24 +98,28 @@ fi
 
 skipped=false
 
+# Debian's Node.js is too old, so it is not installed here.
+node_version=$(cat .node-version)
+has_node() { [ "$(node -p 'parseInt(process.versions.node)' 2> /dev/null || echo 0)" -ge "$node_version" ]; }
+
 # Usage: from_npm PROGRAM PACKAGE VERSION USE. Installs the program in build/PROGRAM.
 has_version() { [[ $("build/$1/node_modules/.bin/$1" --version 2> /dev/null) == *" $2" ]]; }
 from_npm() {
     local program=$1 npm_package=$2 pinned=$3 use=$4
-    if ! has_version "$program" "$pinned" && command -v npm > /dev/null; then
+    if ! has_version "$program" "$pinned" && has_node; then
         echo "downloading $program $pinned to build/$program ..."
         mkdir -p "build/$program"
         npm install --prefix "build/$program" --ignore-scripts --no-audit --no-fund \
             --loglevel=error "$npm_package@$pinned" < /dev/null 2>&1 | tail -n 5 >&2 || true
     fi
     if ! has_version "$program" "$pinned"; then
-        echo "$program $pinned is missing in build/$program: $use is skipped"
+        echo "$program $pinned is missing in build/$program (it needs Node.js $node_version and npm): $use is skipped"
         skipped=true
     fi
 }
 # VS Code checks programs with pyright, which its makers publish only on npm.
 from_npm pyright pyright 1.1.414 "its check of the manual"
-from_npm biome @biomejs/biome 2.6.12 "its check of the web UI"
+from_npm biome @biomejs/biome 2.6.13 "its check of the web UI"
 
 if ! has_newer; then
     echo "etcd 3.5 is missing in $newer (Debian 13: etcd-server, etcd-client): its moves are skipped"

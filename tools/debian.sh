@@ -1,33 +1,31 @@
 #!/bin/bash
-# Builds dist/kvd_VERSION~RELEASE_ARCHITECTURE.deb from a wheel, for the running Debian
-# release.
+# Builds dist/kvd_VERSION_ARCHITECTURE.deb from a wheel, for the running Debian release
+# and later ones.
 #
 #     tools/debian.sh PYTHON WHEEL
 #
-# The package bundles the dependency versions of PYTHON's environment in /opt/kvd, so
-# that a downgrade restores exactly what ran before.
+# The package bundles an interpreter and the dependency versions of PYTHON's environment
+# in /opt/kvd, so that a downgrade restores exactly what ran before.
 set -euo pipefail
 python=$1 wheel=$2
-interpreter=$(realpath "$python")
-case $interpreter in
-/usr/bin/python3.*) ;;
-*)
-	echo "the Debian package must be built with Debian's Python, not $interpreter; run: PYTHON=/usr/bin/python3 make deb" >&2
-	exit 1
-	;;
-esac
 root=$PWD/build/debian
 opt=$root/opt/kvd
 rm -rf "$root"
 mkdir -p "$root"/{DEBIAN,etc/{kvd,logrotate.d},usr/bin,usr/lib/systemd/system,usr/share/{kvd,doc/kvd,man/man8,bash-completion/completions}}
 
-"$interpreter" -m venv --without-pip "$opt"
+bash tools/install_python.sh "$root" /opt/kvd/python
+interpreter=python$(cat .python-version)
+# Leave out other programs, and what only a compiler or pip needs.
+find "$opt/python/bin" ! -type d ! -name "$interpreter" -delete
+rm -r "$opt"/python/{include,share,lib/{*.a,libpython*,pkgconfig,"$interpreter"/{ensurepip,site-packages}}}
+export PYTHONDONTWRITEBYTECODE=1
+"$opt/python/bin/$interpreter" -m venv --without-pip --without-scm-ignore-files "$opt"
+ln -sf "../python/bin/$interpreter" "$opt/bin/$interpreter"
 "$python" -m pip freeze --exclude txkvd > "$root/pins"
 "$python" -m pip --python "$opt/bin/python" install -qq --no-compile -c "$root/pins" "${wheel}[s3]"
-"$opt/bin/python" -B -c "import twisted.plugin as p, twisted.plugins; p.getCache(twisted.plugins)"
+"$opt/bin/python" -c "import twisted.plugin as p, twisted.plugins; p.getCache(twisted.plugins)"
 rm "$root/pins" "$opt"/bin/[Aa]ctivate*
-grep -rlI "$root" "$opt" | xargs sed -i "s|$root||g"
-"$opt/bin/python" -m compileall -q --invalidation-mode unchecked-hash -s "$root" "$opt/lib"
+"$opt/bin/python" -m compileall -q --invalidation-mode unchecked-hash -s "$root" "$opt"/{,python/}lib
 
 declare -A about=(
 	[kvd]="distributed, etcd-compatible key-value store"
@@ -47,6 +45,8 @@ for program in "${!about[@]}"; do
 	} | gzip -9n > "$root/usr/share/man/man8/$program.8.gz"
 done
 "$opt/bin/python" "$opt/bin/kvctl" completion bash > "$root/usr/share/bash-completion/completions/kvctl"
+# After this, the programs run only in /opt/kvd.
+grep -rlI "$root" "$opt" | xargs sed -i "s|$root||g"
 cp deploy/kvd.service deploy/kvd-backup.{service,timer} "$root/usr/lib/systemd/system/"
 cp -r LICENSE README.rst NEWS.rst SECURITY.rst docs conf "$root/usr/share/doc/kvd/"
 cat deploy/debian/copyright LICENSE > "$root/usr/share/doc/kvd/copyright"
@@ -59,8 +59,7 @@ cp deploy/debian/logrotate "$root/etc/logrotate.d/kvd"
 cp deploy/debian/{postinst,prerm,postrm} "$root/DEBIAN/"
 echo /etc/logrotate.d/kvd > "$root/DEBIAN/conffiles"
 
-# Each Debian release has its own Python, so a newer release gets a higher version.
-version=$(basename "$wheel" | cut -d- -f2)~$(. /etc/os-release && echo "$ID${VERSION_ID-}")
+version=$(basename "$wheel" | cut -d- -f2)
 architecture=$(dpkg --print-architecture)
 maintainer="the authors of kvd <kvd@localhost>"
 gzip -9n > "$root/usr/share/doc/kvd/changelog.gz" << END
@@ -77,7 +76,7 @@ Package: kvd
 Version: $version
 Architecture: $architecture
 Maintainer: $maintainer
-Depends: $(basename "$interpreter"), libc6 (>= $glibc), libgcc-s1, libstdc++6, passwd
+Depends: ca-certificates, libc6 (>= $glibc), libgcc-s1, libstdc++6, passwd
 Installed-Size: $(find "$root" -type f -printf '%s\n' | awk '{ k += int($1 / 1024) + 1 } END { print k }')
 Section: net
 Priority: optional

@@ -21,7 +21,7 @@ import subprocess
 import sys
 from typing import Any
 
-OLDEST = (3, 11)
+OLDEST = (3, 15)
 CONSTRAINTS = "constraints.txt"
 CANDIDATES = (
     "python3",
@@ -78,7 +78,7 @@ def choose_interpreter(wanted: str) -> str:
     """
     Return the interpreter for a new environment: ``wanted``, or the best one installed.
 
-    :raises SetupError: no Python 3.11 or newer can create virtual environments.
+    :raises SetupError: no Python 3.15 or newer can create virtual environments.
     """
     found = [
         candidate
@@ -104,8 +104,8 @@ def choose_interpreter(wanted: str) -> str:
         major, minor = found[0]["version"]
         have = f"{found[0]['path']} is {major}.{minor}"
     raise SetupError(
-        f"kvd needs Python 3.11 or newer, but {have}; install a newer Python and "
-        "select it: make run PYTHON=python3.13"
+        f"kvd needs Python 3.15 or newer, but {have}; install it, for example with "
+        "uv or micromamba, and select it: make run PYTHON=/path/to/python3.15"
     )
 
 

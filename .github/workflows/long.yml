@@ -36,7 +36,6 @@ jobs:
           - target: life
             packages: iproute2
           - target: pythons
-            conda: python
           - target: bad-network
             packages: nftables
           - target: file-systems
@@ -51,18 +50,17 @@ jobs:
         run: |
           apt-get update
           apt-get install --no-install-recommends -y ${{ matrix.packages }} \
-            build-essential ca-certificates curl git openssl procps python3-dev python3-venv
+            build-essential ca-certificates curl git openssl procps
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # make upgrade runs the previous release
           persist-credentials: false
-      - if: matrix.conda
-        uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-root-path: /opt/conda
           environment-name: tools
-          create-args: -c conda-forge ${{ matrix.conda }}
+          create-args: -c conda-forge python=3.15 nodejs=26 ${{ matrix.conda }}
       - run: PATH="$PATH:/opt/conda/envs/tools/bin" make ${{ matrix.target }} KVD_OPTIMIZE=2
       - if: failure()
         uses: actions/upload-artifact@v4
@@ -97,11 +95,11 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install -y buildah containernetworking-plugins \
-            debian-archive-keyring debootstrap dnsmasq-base mmdebstrap python3-venv
+            debian-archive-keyring debootstrap dnsmasq-base mmdebstrap
       - uses: mamba-org/setup-micromamba@v2
         with:
           environment-name: tools
           create-args: >-
-            -c conda-forge kubernetes-helm seaweedfs
+            -c conda-forge python=3.15 nodejs=26 kubernetes-helm seaweedfs
             kubernetes-client=1.34 kubernetes-node=1.34 kubernetes-server=1.34
       - run: sudo env CI=true PATH="$MAMBA_ROOT_PREFIX/envs/tools/bin:$PATH" make ${{ matrix.target }}

@@ -26,23 +26,24 @@ jobs:
         run: |
           apt-get update
           apt-get install --no-install-recommends -y \
-            build-essential ca-certificates git openssl procps python3-venv
+            build-essential ca-certificates git openssl procps
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      # The installation test takes the newest Python from micromamba.
       - uses: mamba-org/setup-micromamba@v2
         with:
-          init-shell: none
-      - run: .ci/run
+          micromamba-root-path: /opt/conda
+          environment-name: tools
+          create-args: -c conda-forge python=3.15 nodejs=26
+      - run: PATH="$PATH:/opt/conda/envs/tools/bin" .ci/run
 
   # Checks that make test works without root, and on each Python that pyproject.toml names.
   test:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.15"]
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:

@@ -1,5 +1,5 @@
 """
-Uses an installed wheel with default options, on the oldest and the newest Python.
+Uses an installed wheel with default options, on the lowest and pinned dependencies.
 
 ``TEST_WHEELS`` names finished wheels to test instead of one built from the checkout.
 ``TEST_DEPENDENCIES=newest`` leaves the versions to pip, and uses the running Python.

@@ -41,40 +41,40 @@ def installed(tmp_path, monkeypatch):
 
 
 def test_optimized_python_build_is_preferred_for_the_virtualenv(installed):
-    interpreter(installed, "first", "3.12")
-    best = interpreter(installed, "second", "3.11", optimized=True)
-    interpreter(installed, "third", "3.10", optimized=True)
+    interpreter(installed, "first", "3.16")
+    best = interpreter(installed, "second", "3.15", optimized=True)
+    interpreter(installed, "third", "3.14", optimized=True)
     assert environment.choose_interpreter("") == best
 
 
 def test_first_python_interpreter_is_chosen_among_equally_suitable_ones(installed):
-    first = interpreter(installed, "first", "3.11")
-    interpreter(installed, "second", "3.13")
+    first = interpreter(installed, "first", "3.15")
+    interpreter(installed, "second", "3.17")
     assert environment.choose_interpreter("") == first
 
 
 def test_explicitly_named_interpreter_is_used(installed):
-    interpreter(installed, "first", "3.11", optimized=True)
-    wanted = interpreter(installed, "mine", "3.12")
+    interpreter(installed, "first", "3.15", optimized=True)
+    wanted = interpreter(installed, "mine", "3.16")
     assert environment.choose_interpreter(wanted) == wanted
 
 
 def test_error_names_the_missing_venv_package(installed):
-    interpreter(installed, "first", "3.12", complete=False)
+    interpreter(installed, "first", "3.16", complete=False)
     with pytest.raises(
-        environment.SetupError, match=r"apt-get install python3\.12-venv"
+        environment.SetupError, match=r"apt-get install python3\.16-venv"
     ):
         environment.choose_interpreter("")
 
 
 def test_interpreter_with_venv_support_is_preferred(installed):
-    interpreter(installed, "first", "3.12", complete=False, optimized=True)
-    whole = interpreter(installed, "second", "3.11")
+    interpreter(installed, "first", "3.16", complete=False, optimized=True)
+    whole = interpreter(installed, "second", "3.15")
     assert environment.choose_interpreter("") == whole
 
 
 @pytest.mark.parametrize(
-    ("version", "output"), [("3.10", "first is 3.10"), ("", "python3 is missing")]
+    ("version", "output"), [("3.14", "first is 3.14"), ("", "python3 is missing")]
 )
 def test_old_or_missing_interpreter_error_says_how_to_fix_it(
     installed, version, output
@@ -99,7 +99,7 @@ def test_incomplete_or_moved_virtual_environment_is_unusable(tmp_path):
     (directory / packages / "pip").symlink_to(pip)
     assert environment.is_usable(str(directory), "")
     assert environment.is_usable(str(directory), sys.executable)
-    other = interpreter(tmp_path, "other", "3.12")
+    other = interpreter(tmp_path, "other", "3.16")
     assert not environment.is_usable(str(directory), other)
     # Simulate Ctrl-C while pip was being installed.
     activate = directory / "bin" / "activate"
@@ -135,7 +135,7 @@ def test_make_rechecks_the_virtualenv_after_its_inputs_or_its_directory_change(
     assert "environment.py" not in plan(directory)
     for changed in ("constraints.txt", "pyproject.toml"):
         assert "environment.py" in plan(directory, f"--what-if={changed}")
-    other = interpreter(tmp_path, "other", "3.12")
+    other = interpreter(tmp_path, "other", "3.16")
     assert "environment.py" in plan(directory, f"PYTHON={other}")
     assert "environment.py" in plan(directory.rename(tmp_path / "renamed"))
 

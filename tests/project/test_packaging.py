@@ -18,6 +18,7 @@ import kvd
 from kvd.base.process.logs import version_string
 from tests.support.distributions import built, copy_project, run_command
 from tests.support.pythons import SUPPORTED
+from tools.environment import OLDEST
 
 ROOT = Path(__file__).parents[2]
 
@@ -105,10 +106,13 @@ def test_workflow_names_the_same_pythons_as_the_classifiers(workflow, job):
 
 
 def test_requirement_and_guides_name_the_same_pythons_as_the_classifiers():
-    oldest, newest = SUPPORTED[0], SUPPORTED[-1]
+    oldest = SUPPORTED[0]
+    assert (ROOT / ".python-version").read_text() == f"{oldest}\n"
+    assert ".".join(map(str, OLDEST)) == oldest
+    assert f"FROM python:{oldest}-" in (ROOT / "deploy/Dockerfile").read_text()
     assert f'requires-python = ">={oldest}"' in (ROOT / "pyproject.toml").read_text()
     for page in ("README.rst", "docs/operations/installation.rst"):
-        assert f"Python {oldest} to {newest}" in (ROOT / page).read_text()
+        assert f"Python {oldest}" in (ROOT / page).read_text()
 
 
 def test_version_is_a_calendar_version():

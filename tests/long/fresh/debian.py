@@ -12,15 +12,18 @@ import pytest
 
 from tests.support.docs_runner import PORTS, DocsRunner
 from tests.support.pages import ROOT, Line
+from tests.support.pythons import SUPPORTED
 from tests.support.servers import missing_tools
 from tests.support.terminals import BackgroundProcess, Terminal
 from tests.support.variables import download_environment
 
 RELEASES = ("trixie", "bookworm")
-# All that make run and make test may need.
-PREREQUISITES = "python3-venv,make,git,ca-certificates"
-# The manual also uses curl and etcdctl, and the machines use systemd.
-PACKAGES = f"{PREREQUISITES},curl,etcd-client,systemd-sysv,dbus"
+# All that make run and make test may need, besides Python.
+PREREQUISITES = "make,git,ca-certificates"
+PYTHON_PREFIX = "/opt/python"
+# The manual also uses curl and etcdctl, and the machines use systemd. The package of
+# 27.2.6 is built with Debian's Python.
+PACKAGES = f"{PREREQUISITES},curl,etcd-client,systemd-sysv,dbus,python3-venv"
 # Pass on the variables that this machine needs to reach package servers.
 PASSED = {
     *("PIP_CERT", "PIP_INDEX_URL", "SSL_CERT_FILE"),
@@ -61,7 +64,7 @@ class FreshInstallReader(DocsRunner):
             "env",
             "-i",
             f"--chdir={self._home}/kvd",
-            "PATH=/usr/sbin:/usr/bin:/sbin:/bin",
+            "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
             f"HOME={self._home}",
             "LANG=C.UTF-8",
         ]
@@ -98,11 +101,15 @@ def chroot(root: Path, user: str) -> list[str]:
 
 
 def clean_debian(release: str, packages: str, root: Path) -> Path:
-    """Create a minimal Debian root, with a clone for root and one for a user."""
-    if os.geteuid() != 0 or missing_tools("debootstrap"):
-        pytest.skip("needs root and debootstrap")
+    """Create a minimal Debian root with Python, and clones for root and a user."""
+    if os.geteuid() != 0 or missing_tools("debootstrap", "micromamba"):
+        pytest.skip("needs root, debootstrap and micromamba")
     run("debootstrap", "--variant=minbase", f"--include={packages}", release, root)
     shutil.copy(f"/{AUTHORITIES}", root / AUTHORITIES)
+    run("bash", ROOT / "tools/install_python.sh", root, PYTHON_PREFIX)
+    for name in ("python3", f"python{SUPPORTED[0]}"):
+        (root / "usr/local/bin" / name).symlink_to(f"{PYTHON_PREFIX}/bin/{name}")
+    shutil.copy(shutil.which("micromamba"), root / "usr/local/bin")
     # Debian's installer creates /etc/hosts, but debootstrap does not.
     (root / "etc/hosts").write_text("127.0.0.1 localhost\n", encoding="utf-8")
     root.chmod(0o755)  # non-root users need access too

@@ -111,9 +111,7 @@ def test_dockerfile_commands_produce_a_healthy_server_on_a_fresh_debian_system(
 @on_debian_13
 def test_live_etcd_is_migrated_to_kvd_and_back(newcomer):
     """Follows the migration guide with etcd 3.5 and 100,000 keys."""
-    # The Dockerfile's steps removed the apt package lists.
-    install = "apt-get update && apt-get install -y etcd-server"
-    newcomer("root").type([Line(install, "...\n")])
+    newcomer("root").type([Line("apt-get install -y etcd-server", "...\n")])
     reader = newcomer("reader")
     reader.type([Line("make .venv/server.stamp", "...\n")])
     # The guide says to delete the data of a cluster that was started earlier.

@@ -33,8 +33,8 @@ def _release_files(root):
         pytest.skip(f"there is no release in dist/{version}: make release")
     shutil.copytree(built, root / "release")
     script = (
-        "cd /release && sha256sum --quiet -c SHA256SUMS && . /etc/os-release && "
-        "install -D -t /root/kvd/dist kvd_*~debian${VERSION_ID}_*.deb"
+        "cd /release && sha256sum --quiet -c SHA256SUMS && "
+        "install -D -t /root/kvd/dist kvd_*.deb"
     )
     run("chroot", root, "sh", "-c", script)
 
@@ -139,6 +139,8 @@ def earlier_package(earlier_release, newcomer):
     source = f"~/earlier-{version}"
     newcomer("root").type(
         [
+            # Releases up to 27.2.6 need Debian's Python. Later ones find their own.
+            Line("PATH=/usr/bin:$PATH"),
             Line(f"mkdir {source} && git archive {commit} | tar -x -C {source}"),
             Line(f"cd {source} && make .venv/server.stamp", "...\n"),
             Line(".venv/bin/python -m pip wheel -q --no-deps -w wheel .", "...\n"),
@@ -147,7 +149,7 @@ def earlier_package(earlier_release, newcomer):
             Line("bash tools/debian.sh .venv/bin/python wheel/*.whl", "...\n"),
         ]
     )
-    return f"{source}/dist/kvd_{version}~*.deb"
+    return f"{source}/dist/kvd_{version}*.deb"
 
 
 def install(package):
@@ -293,6 +295,21 @@ def test_logrotate_works_before_and_after_the_package_is_removed(newcomer, machi
     )
 
 
+def test_package_has_its_own_python_which_trusts_the_systems_cas(newcomer):
+    script = (
+        "import ssl, sys; "
+        "print(sys.base_prefix, bool(ssl.create_default_context().get_ca_certs()))"
+    )
+    newcomer("root").type(
+        [
+            Line("apt-get install -y ./dist/kvd_*.deb", "...\n"),
+            Line(f"env -i /opt/kvd/bin/python -c '{script}'", "/opt/kvd/python True\n"),
+            Line("apt-get purge -y kvd", "...\n"),
+            Line("test ! -e /opt/kvd"),
+        ]
+    )
+
+
 def test_release_artifacts_can_be_installed(newcomer):
     """Installs both wheels, the source archive and the Debian package."""
     reader = newcomer("root")
@@ -300,12 +317,11 @@ def test_release_artifacts_can_be_installed(newcomer):
     pip = (
         "python3 -m venv --clear /opt/kvd && /opt/kvd/bin/pip install -q --find-links ."
     )
-    package = "./kvd_*~debian$(. /etc/os-release; echo $VERSION_ID)_*.deb"
     for command, compiled in (
         (f"{pip} txkvd", True),
         (f"{pip} ./txkvd-*-none-any.whl", False),
         (f"{pip} --no-binary txkvd txkvd", False),
-        (f"rm -rf /opt/kvd; apt-get install -y {package}", True),
+        ("rm -rf /opt/kvd; apt-get install -y ./kvd_*.deb", True),
     ):
         reader.type([Line(command, "...\n")])
         running = reader.start("/opt/kvd/bin/kvd --data-dir /tmp/release.kvd")

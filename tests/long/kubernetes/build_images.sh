@@ -1,6 +1,6 @@
 #!/bin/bash
 # Builds deploy/Dockerfile and a pause image into build/kubernetes, without a registry.
-# The Debian base and all unchanged layers are reused. IMAGE_NATIVE=yes compiles kvd.
+# The bases stand in for those of Docker Hub. They and all unchanged layers are reused. IMAGE_NATIVE=yes compiles kvd.
 set -euo pipefail
 
 for program in buildah mmdebstrap; do
@@ -12,13 +12,14 @@ done
 
 out=$PWD/build/kubernetes
 base=docker.io/library/debian:trixie-slim
+python_base=docker.io/library/python:$(cat .python-version)-slim-trixie
 mkdir -p "$out"
 buildah() { command buildah --root "$out/storage" --runroot "$out/run" "$@"; }
 save() { buildah push -q --disable-compression "$1" "oci-archive:$out/$1.tar:localhost/$1:test"; }
 
 if [ ! -e "$out/pause.tar" ]; then
     echo "building the Debian base image ..."
-    mmdebstrap --quiet --variant=minbase trixie "$out/base.tar"
+    mmdebstrap --quiet --variant=minbase --include=ca-certificates trixie "$out/base.tar"
     container=$(buildah from scratch)
     buildah add -q "$container" "$out/base.tar" /
     buildah config --env PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin "$container"
@@ -27,6 +28,16 @@ if [ ! -e "$out/pause.tar" ]; then
     buildah commit -q --rm "$container" pause > /dev/null
     rm "$out/base.tar"
     save pause
+fi
+
+if ! buildah inspect --type image "$python_base" > /dev/null 2>&1; then
+    echo "building the Python base image ..."
+    rm -rf "$out/python"
+    bash tools/install_python.sh "$out/python" /usr/local
+    container=$(buildah from --pull-never $base)
+    buildah add -q "$container" "$out/python" /
+    buildah commit -q --rm "$container" "$python_base" > /dev/null
+    rm -r "$out/python"
 fi
 
 # pip uses the same index and CA certificates as on the host.
