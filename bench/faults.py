@@ -152,7 +152,7 @@ class _PeerNetwork:
         for member in self._members:
             try:
                 links = list(Path(f"/proc/{member.pid}/fd").iterdir())
-            except (ServerFailed, FileNotFoundError):  # The member has exited.
+            except ServerFailed, FileNotFoundError:  # The member has exited.
                 continue
             for link in links:
                 with suppress(FileNotFoundError):

@@ -18,7 +18,6 @@ from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 from random import Random
-from typing import TypeAlias
 
 import attrs
 import grpc
@@ -62,7 +61,7 @@ class Scale:
     rest_seconds: int = 60
 
 
-Phase: TypeAlias = Callable[[Server, Scale], Iterator[float | None]]
+type Phase = Callable[[Server, Scale], Iterator[float | None]]
 """
 A generator that sets up a phase, yields, and then does the work that is measured.
 

@@ -241,7 +241,7 @@ def fill_tables(page: str, results: Results) -> str:
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         rule = ["=" * width for width in widths]
         lines = (
-            f"   {'  '.join(map(str.ljust, row, widths)).rstrip()}\n"
+            f"   {'  '.join(map(str.ljust, row, widths, strict=True)).rstrip()}\n"
             for row in (rule, rows[0], rule, *rows[1:], rule)
         )
         return f".. table:: {match[1]}\n\n{''.join(lines)}"

@@ -296,7 +296,7 @@ class ReleaseChecks(Checks):
         check = self.by_command[command]
         try:
             recorded = Pass(**json.loads(self._record(check).read_text()))
-        except (OSError, ValueError, TypeError):
+        except OSError, ValueError, TypeError:
             return None
         # A pass at the full duration also counts for the shortened check.
         commands = {command, self._expand(check, check.command)}

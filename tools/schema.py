@@ -55,10 +55,7 @@ STUB_HEADER = """\
 # Generated from proto/ by ``make proto``. Do not edit.
 
 from collections.abc import Mapping
-from typing import Any, ClassVar, NamedTuple, Self, TypeVar
-
-_M = TypeVar("_M", bound=Message)
-_S = TypeVar("_S")
+from typing import Any, ClassVar, NamedTuple, Self
 
 class DecodeError(Exception): ...
 
@@ -77,11 +74,11 @@ class Message:
     def ListFields(self) -> list[tuple[Any, Any]]: ...
     DESCRIPTOR: ClassVar[Any]
 
-class Repeated(list[_M]):
-    def add(self, **fields: object) -> _M: ...
+class Repeated[M: Message](list[M]):
+    def add(self, **fields: object) -> M: ...
 
 # Not a plain list, because compiled code would reject protobuf's container.
-class Scalars(list[_S]): ...
+class Scalars[S](list[S]): ...
 
 class Method(NamedTuple):
     path: str

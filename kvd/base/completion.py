@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from twisted.internet.defer import Deferred, FirstError, ensureDeferred, gatherResults
 from twisted.python.failure import Failure
-
-T = TypeVar("T")
 
 
 # The Deferred's result is never used, so it may have any type.
@@ -28,7 +26,9 @@ def completion_of(deferred: Deferred[Any]) -> Deferred[None]:
     return done
 
 
-def gather(work: Iterable[Deferred[T] | Coroutine[Any, Any, T]]) -> Deferred[list[T]]:
+def gather[T](
+    work: Iterable[Deferred[T] | Coroutine[Any, Any, T]],
+) -> Deferred[list[T]]:
     """Run work concurrently, and fire with all results or with the first failure."""
 
     def unwrap(failure: Failure) -> Failure:

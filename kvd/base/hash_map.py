@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from kvd.base.untracked import untracked
-
-V = TypeVar("V")
 
 # A prime, so that the keys of a shard differ in the bits that its dict uses.
 _SHARDS: Final = 1021
@@ -16,7 +14,7 @@ _SHRINK_FACTOR: Final = 4
 _FREED_MAX: Final = 1024
 
 
-class HashMap(Generic[V]):
+class HashMap[V]:
     """
     A map from bytes to values other than None, split by hash into small dicts.
 

@@ -1,7 +1,7 @@
 """A type alias for a full-featured Twisted reactor."""
 
-from typing import Any, TypeAlias
+from typing import Any
 
 # The alias is Any, because a reactor provides many interfaces and no one type covers
 # them all.
-Reactor: TypeAlias = Any
+type Reactor = Any

@@ -5,14 +5,12 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterator
 from itertools import accumulate
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from kvd.base.untracked import untracked
 
 # Keys may be of any ordered type. The bound is Any, because typing has no protocol for
 # that.
-K = TypeVar("K", bound=Any)
-V = TypeVar("V")
 
 _RUN_MAX = 1024
 _BUCKET_MAX = 4 * _RUN_MAX
@@ -20,7 +18,7 @@ _BUCKET_MAX = 4 * _RUN_MAX
 _NO_RUNS: Final[list[Any]] = []
 
 
-class SortedMap(Generic[K, V]):
+class SortedMap[K: Any, V]:
     """
     A sorted map, stored as a list of short sorted runs::
 
@@ -326,7 +324,7 @@ class SortedMap(Generic[K, V]):
         return bool(self._keys)
 
 
-class BulkSorter(Generic[K, V]):
+class BulkSorter[K: Any, V]:
     """
     Collects keys in any order, and sorts them in bulk.
 
@@ -363,7 +361,7 @@ class BulkSorter(Generic[K, V]):
                 yield run, [bucket[key] for key in run]
 
 
-def _sort_into_runs(bucket: dict[K, V]) -> list[list[K]]:
+def _sort_into_runs[K: Any, V](bucket: dict[K, V]) -> list[list[K]]:
     # Leave space in each run. Otherwise, the next few inserts would split them all.
     keys, size = sorted(bucket), _RUN_MAX * 2 // 3
     return [keys[at : at + size] for at in range(0, len(keys), size)]

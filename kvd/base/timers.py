@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
-_Work: TypeAlias = Callable[[], object]
+type _Work = Callable[[], object]
 # The name of the clock attribute in which align_timers stores the time that periodic
 # tasks are aligned to.
 _ORIGIN: Final = "kvd_timers_origin"

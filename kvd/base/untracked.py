@@ -14,9 +14,7 @@ from __future__ import annotations
 
 import ctypes
 from gc import is_tracked
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 # The function is part of CPython's stable ABI. A PYFUNCTYPE call keeps the GIL.
 _untrack: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(
@@ -24,7 +22,7 @@ _untrack: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(
 )
 
 
-def untracked(container: T) -> T:
+def untracked[T](container: T) -> T:
     """
     Exclude a container, but not its items, from garbage collections, and return it.
 

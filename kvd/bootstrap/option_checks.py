@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from typing import TypeAlias
 
 from kvd.base.gocompat.urls import UrlAddress, normalize_ip, parse_address
 from kvd.config import Config
 from kvd.config.setting import Setting, format_problem
 
-ResolvedUrls: TypeAlias = Mapping[str, AbstractSet[UrlAddress]]
+type ResolvedUrls = Mapping[str, AbstractSet[UrlAddress]]
 """Maps each URL to the addresses that it resolves to."""
 
 

@@ -169,7 +169,7 @@ def _recovery_target(context: Context) -> RecoveryTarget:
         # The subtraction raises TypeError if the time has no time zone. That is
         # intended, because a guessed zone could be hours off.
         elapsed = datetime.fromisoformat(text) - datetime.fromtimestamp(0, UTC)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise CommandError(
             "kvd: to-time: expected a time with its zone, such as 2026-12-26T14:02:59Z "
             "or 2026-12-26T15:02:59+01:00"

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import attrs
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.python.failure import Failure
 
-T = TypeVar("T")
-
 
 @attrs.define(eq=False, repr=False)
-class Waiters(Generic[T]):
+class Waiters[T]:
     """
     A list of Deferreds that all wait for the same event.
 
@@ -84,7 +82,7 @@ def run_shielded(coroutine: Coroutine[Any, Any, None]) -> Deferred[None]:
     return waiter
 
 
-def with_cleanup(
+def with_cleanup[T](
     close: Callable[[], object], used: Deferred[T] | Coroutine[Any, Any, T]
 ) -> Deferred[T]:
     """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from math import inf
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from twisted.internet.defer import (
     CancelledError,
@@ -27,7 +27,6 @@ from kvd.client.errors import (
     Unacknowledged,
 )
 
-T = TypeVar("T")
 RETRY_DELAY_SECONDS: Final = 0.2
 """The delay before a failed request is retried."""
 _BACKOFF_SECONDS: Final = (0.05, 0.2, 0.5, 1.0, 2.0, 5.0)
@@ -84,7 +83,7 @@ class Retries:
         self._logged_seconds: float | None = None
         self._logged_reasons: set[str] = set()
 
-    async def until_response(
+    async def until_response[T](
         self,
         request: Callable[[], Awaitable[T]],
         *,
@@ -196,7 +195,7 @@ class Retries:
         DeferredList(self._releases).addCallback(lambda _: waiter.callback(None))
         return waiter
 
-    def until_closed(self, start: Callable[[], Awaitable[T]]) -> Deferred[T]:
+    def until_closed[T](self, start: Callable[[], Awaitable[T]]) -> Deferred[T]:
         """
         Start a wait that closing the client cancels, and that then raises ``Closed``.
 

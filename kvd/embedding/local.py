@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from kvd.client import ClientRequest, Limits
 from kvd.client.transport.endpoints import normalize_endpoints
@@ -12,8 +12,6 @@ from kvd.client.v3 import Client as V3Client
 from kvd.embedding.inprocess import ENDPOINT, InProcess
 from kvd.server.service import KvdService
 from kvd.store.v2.accounts import ROOT
-
-AnyClient = TypeVar("AnyClient", Client, V3Client)
 
 
 def local_client(
@@ -70,7 +68,7 @@ def v3_client(
     return _make_client(V3Client, service, user, **options)
 
 
-def _make_client(
+def _make_client[AnyClient: (Client, V3Client)](
     client_class: Callable[..., AnyClient],
     service: KvdService,
     user: str | bytes | None,

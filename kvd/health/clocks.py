@@ -61,7 +61,7 @@ def parse_date_header(headers: Mapping[str, str]) -> float | None:
     found = headers.get("date")
     try:
         return None if found is None else parsedate_to_datetime(found).timestamp()
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None
 
 

@@ -40,7 +40,7 @@ import struct
 from collections.abc import Callable
 from functools import partial
 from itertools import accumulate, pairwise
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 
 from kvd.errors import PeerError
 from kvd.raft import messages as m
@@ -63,7 +63,7 @@ _TO: Final = 0
 _SENDER: Final = 1
 _TERM: Final = 2
 
-Data: TypeAlias = bytes | memoryview
+type Data = bytes | memoryview
 
 _VERSION: Final = 1
 

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from enum import Enum
-from typing import Final, NamedTuple, Protocol, TypeAlias, TypeGuard, TypeVar, cast
+from typing import Final, NamedTuple, Protocol, TypeGuard, cast
 
 import attrs
 
 from kvd.base.value_class import ValueClass
 from kvd.errors import StorageError
 
-T = TypeVar("T")
-
-RestoreSteps: TypeAlias = Generator[None, None, Callable[[], None]]
+type RestoreSteps = Generator[None, None, Callable[[], None]]
 """
 A generator that decodes a snapshot in steps of about 1 ms.
 
@@ -22,7 +20,7 @@ new state in one short step.
 """
 
 
-ChecksumSteps: TypeAlias = Generator[None, None, bytes]
+type ChecksumSteps = Generator[None, None, bytes]
 """
 A generator that computes a state checksum in steps of about 1 ms.
 
@@ -45,7 +43,7 @@ class IncrementalApply(ValueClass):
         self.steps: Final = steps
 
 
-def run_to_completion(steps: Generator[object, None, T]) -> T:
+def run_to_completion[T](steps: Generator[object, None, T]) -> T:
     """Run a generator to its end without pausing, and return its result."""
     while True:
         try:
@@ -303,7 +301,7 @@ class StateMachineWithRevisions(Protocol):
     def encoded_size(self) -> int:
         """The approximate size in bytes of the stored data in a snapshot."""
 
-    def bump_revision(self, revision: int) -> Generator[None, None, None]:
+    def bump_revision(self, revision: int) -> Generator[None]:
         """
         Jump to a higher revision, keeping the current keys and discarding all history.
 

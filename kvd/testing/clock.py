@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
-from typing import Any, ClassVar, Final, TypeAlias
+from typing import Any, ClassVar, Final
 
 import attrs
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
@@ -15,7 +15,7 @@ from zope.interface import implementer
 # plain tuple (see docs/design/native-build.rst).
 _TIME: Final = 0
 
-_Function: TypeAlias = Callable[..., object]
+type _Function = Callable[..., object]
 
 _PENDING, _CALLED, _CANCELLED = range(3)
 

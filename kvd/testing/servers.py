@@ -183,7 +183,7 @@ class Server:
             connection.request(method, path, form, FORM if form else {})
             response = connection.getresponse()
             body = response.read()
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return 0, {}, b""
         finally:
             connection.close()

@@ -88,7 +88,7 @@ class ComparedServer:
         self._main.send(data)
         try:
             response = self._main.read_response(head=head)
-        except (ConnectionClosed, ResponseTimeout):
+        except ConnectionClosed, ResponseTimeout:
             self._main.close()
             self._main = None
             raise

@@ -232,8 +232,8 @@ def test_metrics_port_responses_match_etcd(oracle, tmp_path) -> None:
         for server in servers:
             start_all([server])
         pair = ServerPair(*(ComparedServer(port) for port in ports))
-        for row in PORT_ROWS:
-            assert next(pair.step_differences(row.steps), "") == ""
+        for each in PORT_ROWS:
+            assert next(pair.step_differences(each.steps), "") == ""
         for method in ("GET", "PUT", "HEAD"):
             heads = [side.fetch(method, "/metrics") for side in pair.sides]
             assert heads[0].code == heads[1].code == 200

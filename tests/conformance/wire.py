@@ -74,7 +74,7 @@ class Connection:
     def send(self, data: bytes) -> None:
         try:
             self._socket.sendall(data)
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             return  # earlier responses can still be read
 
     def finish_sending(self) -> None:
@@ -140,7 +140,7 @@ class Connection:
         if "content-length" in names:
             try:
                 body = self._read_exactly(int(names["content-length"]))
-            except (ConnectionClosed, ResponseTimeout):
+            except ConnectionClosed, ResponseTimeout:
                 return response._replace(framing="length", chunks=(self._held,))
             return response._replace(framing="length", chunks=(body,), complete=True)
         complete = self._until_closed()
@@ -163,7 +163,7 @@ class Connection:
             while chunk := self.read_chunk():
                 chunks.append(chunk)
             complete = True
-        except (ConnectionClosed, ResponseTimeout):
+        except ConnectionClosed, ResponseTimeout:
             pass
         return response._replace(
             framing="chunked", chunks=tuple(chunks), complete=complete
@@ -174,6 +174,6 @@ class Connection:
         self.send(PROBE)
         try:
             self.read_response()
-        except (ConnectionClosed, ResponseTimeout):
+        except ConnectionClosed, ResponseTimeout:
             return False
         return True

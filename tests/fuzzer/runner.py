@@ -331,7 +331,7 @@ class Run:
             "iteration": self.longest,
             "latency": self.latency,
             "retained": retained,
-            "unaccounted": max(map(operator.sub, held, charged)),
+            "unaccounted": max(map(operator.sub, held, charged, strict=False)),
             "leaked": heap_bytes() - before - abs(stored),
             "amplification": retained / (sent_bytes + _CONNECTION_BYTES),
             "ledger": max(charged),

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
 from kvd.store.mvcc.change_log import iter_changes
 from kvd.store.mvcc.intervals import EVERYTHING
@@ -24,7 +24,7 @@ from tests.simulator.invariants import Violated
 if TYPE_CHECKING:
     from tests.simulator.member import CheckedRun
 
-State: TypeAlias = dict[bytes, bytes]
+type State = dict[bytes, bytes]
 """The encoded key-value records of the store, by key."""
 
 

@@ -57,7 +57,7 @@ def count_flushes(path: Path) -> int:
         device = device.parent
     try:
         return int((device / "stat").read_text().split()[_FLUSHES_FIELD])
-    except (FileNotFoundError, IndexError):
+    except FileNotFoundError, IndexError:
         return 0
 
 

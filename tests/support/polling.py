@@ -9,16 +9,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 WAIT_TIMEOUT_SECONDS = 120.0
 
-_Found = TypeVar("_Found")
 
-
-def until(
-    holds: Callable[[], _Found], what: str | Callable[[], object] = "what is waited for"
-) -> _Found:
+def until[Found](
+    holds: Callable[[], Found], what: str | Callable[[], object] = "what is waited for"
+) -> Found:
     """
     Call ``holds`` until it returns a true value, and return that value.
 

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from twisted.internet import reactor, threads
 from twisted.internet.defer import Deferred
 
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
-T = TypeVar("T")
 _started = threading.Lock()
 _running = False
 
@@ -33,7 +31,7 @@ def _start() -> None:
         _running = True
 
 
-def react(program: Callable[..., Awaitable[T]], *arguments: object) -> T:
+def react[T](program: Callable[..., Awaitable[T]], *arguments: object) -> T:
     """
     Run ``program(reactor, *arguments)`` in the reactor thread, and return its result.
     """

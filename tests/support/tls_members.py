@@ -124,7 +124,7 @@ class Client:
             connection.request(method, path, form, given)
             response = connection.getresponse()
             body = response.read()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             connection.close()
             raise
         if self._keep:

@@ -65,7 +65,7 @@ class Worker:
         while True:
             try:
                 await step()
-            except (NoResponse, OutcomeUnknown):
+            except NoResponse, OutcomeUnknown:
                 await deferLater(self._reactor, RETRY_SECONDS)
 
     # -- work --------------------------------------------------------------------------

@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 
 DEPTH_MAX = 64
 """Maximum nesting depth of arrays and objects."""
@@ -34,9 +34,9 @@ class JsonObject(list[tuple[str, object]]):
     """A JSON object as a list of (name, value) pairs, which keeps duplicate names."""
 
 
-Struct: TypeAlias = "Mapping[str, type[str | list[str]] | Struct]"
+type Struct = Mapping[str, type[str | list[str]] | Struct]
 """Describes a Go struct. Each field is a string, a string list or a nested struct."""
-Fields: TypeAlias = dict[str, Any]
+type Fields = dict[str, Any]
 """The decoded values of the fields that were present, keyed by struct field name."""
 
 

@@ -56,7 +56,7 @@ def raise_descriptor_limit(wanted: int, limits: ResourceLimits) -> int:
         try:
             limits.set(resource.RLIMIT_NOFILE, (raised, hard))
         # A container or sandbox may forbid raising the file descriptor limit.
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return soft
     return raised
 

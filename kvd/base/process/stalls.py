@@ -26,7 +26,7 @@ def seconds_waited_for_cpu() -> float:
             return int(os.read(descriptor, 128).split()[1]) / 1e9
         finally:
             os.close(descriptor)
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 0.0
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 import attrs
 from dns.nameserver import Do53Nameserver, Nameserver
@@ -21,8 +21,6 @@ from kvd.bootstrap.discovery.failures import LookupFailed, Unreachable
 from kvd.bootstrap.discovery.resolver import Records, Resolver
 from kvd.bootstrap.discovery.srv import SrvResult, SrvTarget
 from kvd.replica.storage.worker import ThreadWorker, Worker
-
-T = TypeVar("T")
 
 _ADDRESS_TYPES: Final = (RdataType.A, RdataType.AAAA)
 _DNS_THREAD: Final = partial(ThreadWorker, name="kvd-dns")
@@ -52,7 +50,7 @@ class DnsClient:
     def look_up_addresses(self, host: str) -> Deferred[frozenset[str]]:
         return self._in_thread(partial(self._query_addresses, host))
 
-    def _in_thread(self, lookup: Callable[[], T]) -> Deferred[T]:
+    def _in_thread[T](self, lookup: Callable[[], T]) -> Deferred[T]:
         worker = self._make_worker(self._reactor)
         result = worker.call(lookup)
         worker.stop()

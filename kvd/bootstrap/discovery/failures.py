@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 from kvd.errors import KvdError
 
-InitialMembers: TypeAlias = tuple[tuple[str, tuple[str, ...]], ...]
+type InitialMembers = tuple[tuple[str, tuple[str, ...]], ...]
 """The name and peer URLs of each initial member, as in ``initial-cluster``."""
 
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Awaitable
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlsplit
 
 from twisted.web.iweb import IAgent
@@ -41,8 +41,6 @@ from kvd.client.retries import is_no_response_error
 from kvd.config import Config
 from kvd.net.client_protocol import ErrorKind, error_kind
 from kvd.net.endpoint import parse_endpoint
-
-T = TypeVar("T")
 
 SIZE_MAX: Final = 100
 """Maximum cluster size for a discovery token."""
@@ -146,7 +144,7 @@ class RegistryV3:
         return await _send(self._client.put(key, value, when=[v3.absent(key)]))
 
 
-async def _send(request: Awaitable[T], not_found: str = "token not found") -> T:
+async def _send[T](request: Awaitable[T], not_found: str = "token not found") -> T:
     """
     Await a request, and convert the client's errors to those of discovery.
 
@@ -154,7 +152,7 @@ async def _send(request: Awaitable[T], not_found: str = "token not found") -> T:
     """
     try:
         return await request
-    except (v2.KeyExists, CompareFailed):
+    except v2.KeyExists, CompareFailed:
         raise AlreadyRegistered from None
     except v2.KeyNotFound:
         raise DiscoveryFailed(f"discovery: {not_found}") from None

@@ -66,7 +66,7 @@ class Resolver:
         """
         try:
             names = [dns.name.from_text(name, origin=None) for name, _ in queries]
-        except (DNSException, UnicodeError):
+        except DNSException, UnicodeError:
             return [LookupFailed("not a valid domain name") for _ in queries]
         failures: list[Records] = []
         for domain in self._search_list(names[0]):
@@ -127,7 +127,7 @@ class Resolver:
             answer = library.resolve(
                 name, record_type, raise_on_no_answer=False, lifetime=seconds
             )
-        except (dns.resolver.NXDOMAIN, dns.resolver.YXDOMAIN):
+        except dns.resolver.NXDOMAIN, dns.resolver.YXDOMAIN:
             return LookupFailed("the name does not exist in DNS")
         except dns.resolver.LifetimeTimeout:
             raise Unreachable("no response") from None

@@ -14,7 +14,7 @@ from copy import copy
 from functools import cached_property
 from importlib import import_module
 from itertools import takewhile
-from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
 import click
 from click.core import ParameterSource
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
 
 CommandHandler = Callable[["Context"], int | None]
 """The function that implements a command. It returns the exit status, or None for 0."""
-T = TypeVar("T")
 TEXT_ONLY: Final = ("simple",)
 WITH_JSON: Final = (*TEXT_ONLY, "json")
 VALUE_BYTES_MAX: Final = 60 << 20
@@ -259,7 +258,9 @@ def align_columns(rows: Iterable[Sequence[str]]) -> list[str]:
     """Format table rows as lines with aligned columns, escaping each cell."""
     rows = [[*map(printable, cells)] for cells in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return ["  ".join(map(str.ljust, cells, widths)).rstrip() for cells in rows]
+    return [
+        "  ".join(map(str.ljust, cells, widths, strict=True)).rstrip() for cells in rows
+    ]
 
 
 class Context:
@@ -320,7 +321,7 @@ class Context:
         """Return all values of a repeatable flag."""
         return self._flag_value(flag, tuple)
 
-    def _flag_value(self, flag: str, kind: type[T]) -> T:
+    def _flag_value[T](self, flag: str, kind: type[T]) -> T:
         value = self._values[flag]
         if value is None:
             return kind()

@@ -8,15 +8,13 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
 from functools import partial
 from threading import Semaphore, Thread
-from typing import Final, TypeVar
+from typing import Final
 
 JOBS_MAX: Final = 16
 _WAKE_SECONDS: Final = 0.2
-In = TypeVar("In")
-Out = TypeVar("Out")
 
 
-def wait_for_result(pending: Future[Out]) -> Out:
+def wait_for_result[Out](pending: Future[Out]) -> Out:
     """Wait for a future, and handle Ctrl-C promptly meanwhile."""
     # Python can miss a signal that arrives just as a blocking wait starts, until that
     # wait returns.
@@ -36,7 +34,7 @@ class JobPool:
     def __init__(self) -> None:
         self._slots = Semaphore(JOBS_MAX)
 
-    def submit(self, job: Callable[..., Out], *args: object) -> Callable[[], Out]:
+    def submit[Out](self, job: Callable[..., Out], *args: object) -> Callable[[], Out]:
         """
         Start a job, and return a function that waits for its result or raises its
         error.
@@ -53,7 +51,7 @@ class JobPool:
         Thread(target=run, daemon=True).start()
         return partial(wait_for_result, pending)
 
-    def map(self, job: Callable[[In], Out], items: Iterable[In]) -> list[Out]:
+    def map[In, Out](self, job: Callable[[In], Out], items: Iterable[In]) -> list[Out]:
         """Run a job for each item; return the results in the items' order."""
         waiters = [self.submit(job, item) for item in items]
         return [result() for result in waiters]

@@ -319,7 +319,7 @@ def _send_signal(target: int, number: int) -> bool:
     """Signal a process or a group, and return whether there is one to receive it."""
     try:
         os.kill(target, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     return True
 

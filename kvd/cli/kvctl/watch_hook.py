@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
-from typing import TypeVar
 
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.connection.transport import error_text
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.process_tree import with_inherited_locale
 
-Out = TypeVar("Out")
 
-
-def run_for_change(
+def run_for_change[Out](
     run: Callable[..., Out],
     context: Context,
     command: Sequence[str],

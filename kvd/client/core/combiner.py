@@ -18,7 +18,7 @@ round starts after all of its calls were made, so whatever it reads is current f
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Hashable, Mapping
-from typing import Any, Generic, TypeAlias, TypeVar, cast
+from typing import Any, cast
 
 import attrs
 from twisted.internet.defer import Deferred, fail
@@ -26,19 +26,16 @@ from twisted.python.failure import Failure
 
 from kvd.client.errors import LimitExceeded
 
-A = TypeVar("A")
-T = TypeVar("T")
-
-Calls: TypeAlias = Mapping[Deferred[T], A]
+type Calls[T, A] = Mapping[Deferred[T], A]
 """
 The calls of a round and their arguments, oldest first.
 
 A call disappears from the mapping when its caller cancels it, so the mapping can change
 at each ``await``.
 """
-Outcomes: TypeAlias = Mapping[Deferred[T], T | Failure]
+type Outcomes[T] = Mapping[Deferred[T], T | Failure]
 """The calls that a round has completed. The others are part of the next round."""
-Serve: TypeAlias = Callable[[Calls[T, A]], Coroutine[Any, Any, Outcomes[T]]]
+type Serve[T, A] = Callable[[Calls[T, A]], Coroutine[Any, Any, Outcomes[T]]]
 """Runs a round. If it raises an exception, all of its calls fail with that."""
 
 
@@ -54,7 +51,9 @@ class Combiner:
     # Typed as Any, because each subject has its own types of arguments and results.
     _subjects: dict[Hashable, _Rounds[Any, Any]] = attrs.field(factory=dict, init=False)
 
-    def call(self, subject: Hashable, argument: A, serve: Serve[T, A]) -> Deferred[T]:
+    def call[A, T](
+        self, subject: Hashable, argument: A, serve: Serve[T, A]
+    ) -> Deferred[T]:
         """
         Add a call to the subject's next round, and fire with its result.
 
@@ -75,7 +74,7 @@ class Combiner:
 
 
 @attrs.define(eq=False, repr=False)
-class _Rounds(Generic[T, A]):
+class _Rounds[T, A]:
     """
     The unfinished calls for one subject, and the round that is running.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
@@ -19,8 +19,6 @@ from kvd.client.errors import ClientError, NoResponse, RequestRejected, Unacknow
 from kvd.client.recipes.keys import require_v3_client
 from kvd.client.retries import is_no_response_error
 from kvd.client.validation import checked
-
-T = TypeVar("T")
 
 
 class KeyLost(ClientError):
@@ -170,7 +168,7 @@ class LeasedKey(KeyRenewal):
             await self._client.leases.revoke(self.lease_id, options)
 
 
-async def attempt_with_key(
+async def attempt_with_key[T](
     client: v3.Client,
     path: str,
     settings: TtlSettings,
@@ -235,14 +233,14 @@ class RecipeWithLeasedKeys:
     def _local_queue(self) -> LocalQueue:
         return self._client.local_queue(self._path)
 
-    def _in_turn(
+    def _in_turn[T](
         self, wait: Callable[[Waiter], Awaitable[T]], group: str = ""
     ) -> Deferred[T]:
         """Call ``wait`` once the client has few enough other waiters for the path."""
         enqueue = partial(self._local_queue.run, wait, group)
         return self._client.retries.until_closed(enqueue)
 
-    def _retry_with_new_keys(
+    def _retry_with_new_keys[T](
         self, attempt: Callable[[LeasedKey], Awaitable[T]]
     ) -> Deferred[T]:
         """Repeat ``attempt`` with a new key, through outages and lost keys."""

@@ -12,7 +12,7 @@ import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, FirstError
 from twisted.internet.error import ConnectingCancelledError
@@ -25,9 +25,6 @@ from twisted.web.client import (
 
 from kvd.client.core.ownership import Held
 from kvd.client.deferreds import Waiters
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _RUNS_LATER: Final = (
     "a lock cannot decorate a generator or a context manager, whose body runs after "
@@ -53,7 +50,7 @@ def check_decorated(function: object) -> None:
 
 
 # The parameters are typed as Any, because they are the application's.
-def check_completed(function: Callable[..., Any], result: T) -> T:
+def check_completed[T](function: Callable[..., Any], result: T) -> T:
     """
     Return a call's result, or raise :exc:`TypeError` if its body has yet to run.
 
@@ -97,7 +94,7 @@ def is_cancellation(error: BaseException | None) -> bool:
     return error.__cause__ is not error and is_cancellation(error.__cause__)
 
 
-async def call_while_held(
+async def call_while_held[**P, T](
     held: Held,
     function: Callable[P, Awaitable[T] | T],
     /,

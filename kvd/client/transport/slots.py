@@ -21,15 +21,13 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from kvd.client.errors import LimitExceeded
-
-T = TypeVar("T")
 
 # Timers fire late on a busy machine, so a request that is only slightly older than the
 # canceled ones may be about to time out too.
@@ -58,7 +56,7 @@ class Slots:
     _newest_first_until_seconds: float = attrs.field(default=-inf, init=False)
     _is_waking: bool = attrs.field(default=False, init=False)
 
-    async def run(self, send: Callable[[float], Awaitable[T]]) -> T:
+    async def run[T](self, send: Callable[[float], Awaitable[T]]) -> T:
         """
         Wait for a free slot, and hold it while ``send`` runs.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvd.client.errors import (
     MALFORMED_JSON,
@@ -17,7 +17,6 @@ from kvd.client.v2.errors import make_keys_error
 from kvd.client.v2.values import Event, Node, Response, Role, User, Version
 from kvd.client.values import Member
 
-T = TypeVar("T")
 # A JSON object. Its values are Any until the parsers check their types.
 _Document = Mapping[str, Any]
 
@@ -68,7 +67,7 @@ def parse_health(response: RawResponse) -> bool:
     return _parse_json(response, lambda document: document["health"] in {"true", True})
 
 
-def _parse_json(response: RawResponse, parse: Callable[[_Document], T]) -> T:
+def _parse_json[T](response: RawResponse, parse: Callable[[_Document], T]) -> T:
     try:
         return parse(json.loads(response.body))
     except MALFORMED_JSON as error:
@@ -157,7 +156,7 @@ def _role_from_json(document: _Document) -> Role:
     )
 
 
-def _parse_list(
+def _parse_list[T](
     parse: Callable[[Any], T], document: Sequence[object] | None
 ) -> tuple[T, ...]:
     """Parse each element of a JSON array, treating null as an empty array."""
@@ -170,14 +169,14 @@ def _require_str(document: object) -> str:
     return document
 
 
-def _make_response_parser(
+def _make_response_parser[T](
     parse: Callable[[_Document], T],
 ) -> Callable[[RawResponse], T]:
     """Build a response parser that checks the status and then parses the JSON body."""
     return lambda response: _parse_json(check_status(response), parse)
 
 
-def _make_list_response_parser(
+def _make_list_response_parser[T](
     name: str, parse: Callable[[_Document], T]
 ) -> Callable[[RawResponse], tuple[T, ...]]:
     return _make_response_parser(lambda document: _parse_list(parse, document[name]))

@@ -26,7 +26,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain
 from json.encoder import encode_basestring
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from twisted.internet.defer import CancelledError
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
@@ -101,7 +101,7 @@ _UNSAFE_CHARACTER_ESCAPES: Final = {
 _STREAMS: Final = {"stdout": 1, "stderr": 2}
 _MODE: Final = 0o640
 
-AuditResult: TypeAlias = Literal["ok", "refused", "failed", "unknown"]
+type AuditResult = Literal["ok", "refused", "failed", "unknown"]
 """
 The outcome of an audited request.
 
@@ -138,7 +138,7 @@ def key_list_field(field: str, keys: Iterable[str | bytes]) -> str:
 
 
 # the user, client address and request outcome
-_ErrorKey: TypeAlias = tuple[str, str, AuditResult]
+type _ErrorKey = tuple[str, str, AuditResult]
 
 
 class _ErrorLineRateLimit:

@@ -7,7 +7,7 @@ import os
 import shutil
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 from twisted.internet.task import deferLater
@@ -43,7 +43,6 @@ _TAKE_OVER_ADVICE: Final = (
     "This cluster is not backed up. If the original cluster is still running, change "
     "this one's backup-url. Otherwise, run kvctl backup take-over"
 )
-_T = TypeVar("_T")
 
 
 def _addresses(urls: Iterable[str]) -> set[str]:
@@ -202,7 +201,7 @@ class StartupArchives:
         key = load_key(self._config.backup_key_file)
         return EncryptingStore(open_store(self._config.backup_url), key)
 
-    async def _in_thread(self, job: Callable[[], _T]) -> _T:
+    async def _in_thread[T](self, job: Callable[[], T]) -> T:
         """Run a job in a daemon thread, so that a hung archive cannot delay an exit."""
         worker = ThreadWorker(self._reactor, name="kvd-restore")
         try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 import attrs
 
@@ -11,7 +11,7 @@ from kvd.errors import KvdError
 
 _DIGITS_MAX: Final = 19
 
-EndpointResult: TypeAlias = dict[str, object]
+type EndpointResult = dict[str, object]
 """The result of an endpoint, which is sent as JSON."""
 
 

@@ -61,7 +61,7 @@ class KeyCounter:
             return None
         return self._keys + self._v3.count(EVERYTHING)
 
-    def _count_v2_keys(self) -> Generator[None, None, None]:
+    def _count_v2_keys(self) -> Generator[None]:
         """Count the v2 keys in a frozen view of the tree, excluding directories."""
         top = self._v2.find("/")
         self._v2.freeze()

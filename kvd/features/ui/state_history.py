@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
 from itertools import pairwise
-from typing import Final, TypeAlias
+from typing import Final
 
 import attrs
 
@@ -147,7 +147,7 @@ def clip_state_history(
     ]
 
 
-_View: TypeAlias = tuple[int, int, MemberState, int]
+type _View = tuple[int, int, MemberState, int]
 """
 A period in one member's state history, as observed by one member.
 

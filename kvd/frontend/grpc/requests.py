@@ -108,7 +108,7 @@ def exceeds_field_limit(schema: MessageSchema, body: bytes, fields_max: int) -> 
                 at += 8
             elif kind == WIRE_FIXED32:
                 at += 4
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return False
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
@@ -18,7 +18,7 @@ _log: Final = Logger(__name__)
 _READINGS_PER_MINUTE: Final = 4
 _MINUTES_MAX: Final = max(map(max, PERIOD_MINUTES.values()))
 
-Reading: TypeAlias = Mapping[tuple[str, str], float]
+type Reading = Mapping[tuple[str, str], float]
 """The value of each counter, by its name and the ID of its peer or else ""."""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from twisted.internet.defer import Deferred
 
@@ -25,7 +25,7 @@ from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 from kvd.store.protobuf.messages import ENTRY_KINDS, METHODS, Message, Request
 
 # The request is typed as Any because each handler takes its own message class.
-CoroutineCall: TypeAlias = Callable[[Caller, Any], Coroutine[Any, Any, Encoded]]
+type CoroutineCall = Callable[[Caller, Any], Coroutine[Any, Any, Encoded]]
 
 
 def coroutine_handler(function: CoroutineCall) -> UnaryHandler:

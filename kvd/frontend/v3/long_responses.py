@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -20,9 +20,8 @@ from kvd.store.mvcc.rpc_errors import (
     unsendable_response_error,
 )
 
-T = TypeVar("T")
-Steps: TypeAlias = Generator[None, None, T]
-Tracker: TypeAlias = Callable[[Deferred[T]], Deferred[T]]
+type Steps[T] = Generator[None, None, T]
+type Tracker[T] = Callable[[Deferred[T]], Deferred[T]]
 
 SHED_ERROR: Final = Rejection(Status.RESOURCE_EXHAUSTED, SHED)
 """The error for a call that is canceled to free memory before it changed anything."""
@@ -55,7 +54,7 @@ class AutoReleasedMemory:
         self._clock.callLater(0, self._reservation.release)
 
 
-class MemoryHoldingIterator(Generic[T]):
+class MemoryHoldingIterator[T]:
     """
     Iterates over items, and keeps memory reserved until it is exhausted or dropped.
 
@@ -120,7 +119,7 @@ class LongResponses:
             attach_memory
         )
 
-    def evaluate_within_budget(
+    def evaluate_within_budget[T](
         self,
         size: int,
         begin: Callable[[], Steps[T]],
@@ -156,7 +155,7 @@ class LongResponses:
             memory.close_and_return,
         )
 
-    def execute_within_budget(
+    def execute_within_budget[T](
         self, size: int, execute: Callable[[], T | Deferred[T]], error: Rejection
     ) -> Deferred[T]:
         """
@@ -181,7 +180,7 @@ class LongResponses:
         executed: Deferred[T] = granted.addCallback(start)
         return executed.addBoth(memory.close_and_return)
 
-    def reserve_or_abort(
+    def reserve_or_abort[T](
         self, size: int, result: Deferred[T], error: Rejection
     ) -> Deferred[T]:
         """
@@ -194,7 +193,7 @@ class LongResponses:
         _abort_on_memory_pressure(memory, result, error)
         return result.addBoth(memory.close_and_return)
 
-    def _pair_result_with_memory(
+    def _pair_result_with_memory[T](
         self, memory: MemoryReservation, result: T
     ) -> tuple[T, AutoReleasedMemory]:
         # The response is complete, so there is no computation left to cancel. From now
@@ -202,7 +201,7 @@ class LongResponses:
         memory.cancel = None
         return result, AutoReleasedMemory(memory, self._clock)
 
-    def _run_incrementally(
+    def _run_incrementally[T](
         self, begin: Callable[[], Steps[T]], track: Tracker[T] | None
     ) -> T | Deferred[T]:
         result = self._scheduler.run_generator(begin())

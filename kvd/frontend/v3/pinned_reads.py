@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -14,8 +14,6 @@ from kvd.base.timers import OneShotTimer
 from kvd.frontend.v3.long_responses import make_abortable
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.rpc_errors import Rejection
-
-T = TypeVar("T")
 
 CHECK_SECONDS: Final = 0.1
 
@@ -55,7 +53,7 @@ class RevisionPinningReads:
         self._reads: dict[Deferred[Any], _RevisionPinningRead] = {}
         self._timer = OneShotTimer()
 
-    def track(
+    def track[T](
         self,
         result: Deferred[T],
         revision: int,

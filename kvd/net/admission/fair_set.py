@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final
 
-T = TypeVar("T")
-
-Owner: TypeAlias = tuple[object, ...]
+type Owner = tuple[object, ...]
 """The holder of an item, from the general to the specific, such as (user, address)."""
 
 
-class FairSet(Generic[T]):
+class FairSet[T]:
     """
     An ordered set whose items are grouped by each part of their owner in turn.
 

@@ -21,7 +21,7 @@ from collections.abc import Callable, Hashable, Iterator
 from enum import Enum, auto
 from functools import partial
 from math import inf
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -29,9 +29,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from kvd.net.admission.principals import FairShareNode, Flow, Principal, Task
 from kvd.net.admission.scheduler import Scheduler
 
-T = TypeVar("T")
-
-Cancel: TypeAlias = Callable[[bool], None]
+type Cancel = Callable[[bool], None]
 """
 A callback that ends the request or connection that owns a memory reservation. The
 argument is True if the goal is to free memory, and False if the client has stalled.
@@ -229,7 +227,7 @@ class MemoryReservation:
         self.cancel = None
         self.release()
 
-    def close_and_return(self, outcome: T) -> T:
+    def close_and_return[T](self, outcome: T) -> T:
         """Like :meth:`close`, for use as a Deferred's callback or errback."""
         self.close()
         return outcome

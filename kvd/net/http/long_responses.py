@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Hashable, Iterator
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
@@ -20,7 +20,7 @@ from kvd.net.http.response_framing import LENGTH_MAX
 _log: Final = Logger(__name__)
 
 
-Pinned: TypeAlias = tuple[Hashable, int]
+type Pinned = tuple[Hashable, int]
 """
 The identity and size of stored data that a response keeps in memory even if it is
 overwritten. It counts against the budget, once, only if a client stops reading.

@@ -18,7 +18,7 @@ from __future__ import annotations
 import codecs
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol, TypeAlias, cast
+from typing import Final, Protocol, cast
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
@@ -49,7 +49,7 @@ _BAD_HANDSHAKE: Final = Response(
     b"Sec-WebSocket-Version: 13.\n",
 )
 
-MessageHandler: TypeAlias = Callable[
+type MessageHandler = Callable[
     ["WebSocket", bytes], AnyResponse | Deferred[AnyResponse]
 ]
 """

@@ -8,7 +8,7 @@ fields are a one-byte index. The static table and Huffman decoding come from the
 
 from __future__ import annotations
 
-from typing import ClassVar, Final, TypeAlias
+from typing import ClassVar, Final
 
 from hpack.exceptions import HPACKDecodingError
 from hpack.huffman_table import decode_huffman
@@ -21,7 +21,7 @@ from kvd.net.http2.frames import COMPRESSION_ERROR
 _NAME: Final = 0
 _VALUE: Final = 1
 
-Field: TypeAlias = tuple[bytes, bytes]
+type Field = tuple[bytes, bytes]
 
 TABLE_BYTES: Final = 4096
 """The default size of the HPACK dynamic table."""

@@ -209,7 +209,7 @@ class PortService(MultiService):
             for child in list(self):
                 if child in self.services:  # An earlier child may have removed it.
                     self._start_child(child)
-        except (Exception, SystemExit):  # noqa: BLE001 -- the application's code
+        except Exception, SystemExit:  # noqa: BLE001 -- the application's code
             self._start_failed(Failure())
         self._finish_starting()
 

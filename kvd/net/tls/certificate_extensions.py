@@ -8,12 +8,10 @@ few harmless encodings that real CAs produce, so those are corrected in a copy.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
-
-_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
 
 class _Element(NamedTuple):
@@ -47,9 +45,9 @@ def read_extensions(certificate: x509.Certificate) -> x509.Extensions:
         return x509.load_der_x509_certificate(der).extensions
 
 
-def find_extension(
-    certificate: x509.Certificate, kind: type[_Extension]
-) -> _Extension | None:
+def find_extension[Extension: x509.ExtensionType](
+    certificate: x509.Certificate, kind: type[Extension]
+) -> Extension | None:
     """
     Return the value of one of a certificate's extensions, or None if it is absent.
 

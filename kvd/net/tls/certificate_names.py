@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Final, TypeAlias
+from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -26,7 +26,7 @@ PARSE_ERRORS: Final = (
     x509.DuplicateExtension,
     x509.UnsupportedGeneralNameType,
 )
-NameKey: TypeAlias = tuple[frozenset[tuple[str, str]], ...]
+type NameKey = tuple[frozenset[tuple[str, str]], ...]
 _NAME_MAX: Final = 200
 _NO_NAME: Final = "(no name)"
 

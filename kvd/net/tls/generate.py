@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -47,8 +47,6 @@ from kvd.net.tls.certificates import (
     revoke,
 )
 from kvd.net.tls.parsing import parse_certificates, parse_crls, parse_private_key
-
-T = TypeVar("T")
 
 _HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 _AUTHORITY_DAYS: Final = 3650.0
@@ -399,7 +397,7 @@ class _CertificateDirectory:
     def read_all(self, file_name: str) -> list[x509.Certificate]:
         return list(self._parse(file_name, parse_certificates))
 
-    def _parse(self, file_name: str, parse: Callable[[bytes], T]) -> T:
+    def _parse[T](self, file_name: str, parse: Callable[[bytes], T]) -> T:
         with open(self._path(file_name), "rb") as file:
             data = file.read()
         try:

@@ -8,7 +8,6 @@ so that a malformed one fails at once, and not during a handshake.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
@@ -22,8 +21,6 @@ from kvd.net.pem import (
     private_key_block,
 )
 from kvd.net.tls.certificate_names import PARSE_ERRORS, normalize_name
-
-T = TypeVar("T")
 
 
 def parse_certificates(data: bytes) -> tuple[x509.Certificate, ...]:
@@ -50,7 +47,7 @@ def parse_crls(data: bytes) -> list[x509.CertificateRevocationList]:
         raise PemError("contains no valid certificate revocation list (CRL)") from None
 
 
-def _parse(block: Block, load: Callable[[bytes], T]) -> T:
+def _parse[T](block: Block, load: Callable[[bytes], T]) -> T:
     der = block.der()
     try:
         return load(der)

@@ -71,7 +71,7 @@ class DataDirContents:
             return self.entries[-1].term
         return self.snapshot.meta.term if self.snapshot is not None else 0
 
-    def snapshot_chunks(self) -> Generator[bytes, None, None]:
+    def snapshot_chunks(self) -> Generator[bytes]:
         """
         Yield the snapshot's content in chunks of up to 1 MiB.
 

@@ -44,5 +44,5 @@ class DiskPeak:
     def _read(self) -> int:
         try:
             return max(0, int(self._file.read() or b"0"))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return 0

@@ -37,7 +37,7 @@ def stored_cluster_id(disk: Disk, settings: StorageSettings) -> int | None:
         data = disk.read(DataDir(disk, settings).identity_path, 0, _IDENTITY_BYTES_MAX)
         identity, _ = decode_identity(data)
         return identity.cluster_id
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -85,7 +85,7 @@ def _remove_tree(disk: Disk, path: str) -> None:
     """Delete a file, or a directory and its contents."""
     try:
         disk.remove(path)
-    except (IsADirectoryError, PermissionError):  # macOS reports the latter
+    except IsADirectoryError, PermissionError:  # macOS reports the latter
         for name in disk.list(path):
             _remove_tree(disk, f"{path}/{name}")
         disk.remove_directory(path)

@@ -131,7 +131,7 @@ def _integer_digits(node: yaml.ScalarNode) -> str:
     text = "" if node.style else node.value
     try:
         number = Decimal(int(text, 16) if text.startswith("0x") else text)
-    except (InvalidOperation, ValueError):
+    except InvalidOperation, ValueError:
         return ""
     whole = number.is_finite() and number.adjusted() < _DIGITS_MAX and number % 1 == 0
     return f"{number:.0f}" if whole else ""

@@ -93,7 +93,7 @@ def _as_text(name: str, value: object) -> str:
             return str(value) if isinstance(kind, Boolean) else kind.format(value)
         if value is None and default is None:
             return kind.format(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         pass
     raise ValueError(
         f"cannot use a value of type {type(value).__name__} in this form; pass the "

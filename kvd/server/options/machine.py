@@ -99,7 +99,7 @@ class Machine:
                 )
 
                 etcdutl_output.read_restored_cluster(disk, data)
-        except (OSError, StorageError):
+        except OSError, StorageError:
             return False
         return True
 
@@ -116,7 +116,7 @@ class Machine:
             files = [*Path(member).iterdir(), *Path(wal).iterdir()]
             used_ns = max(file.stat().st_mtime_ns for file in files)
             return os.stat(self._join(directory)).st_ctime_ns > used_ns
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     def is_deleted_at_stop(self, path: str) -> bool:

@@ -8,7 +8,7 @@ buckets, and then the pages of each bucket.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvd.store.bbolt import bolt_format as bolt
 
@@ -22,7 +22,7 @@ _FREE_LIST_PAGE, _ROOT_BUCKET_PAGE, _FIRST_PAGE = 2, 3, 4
 # reactor.
 _STEP_ITEMS: Final = 256
 
-ItemBatches: TypeAlias = Callable[[], Iterator[list[tuple[bytes, bytes]]]]
+type ItemBatches = Callable[[], Iterator[list[tuple[bytes, bytes]]]]
 """
 A function that returns a new iterator over a bucket's sorted (key, value) pairs.
 
@@ -46,7 +46,7 @@ class BoltFile:
         self._root_pages: dict[bytes, int] = {}
         self.size = 0
 
-    def compute_layout(self) -> Generator[None, None, None]:
+    def compute_layout(self) -> Generator[None]:
         """
         Compute the file size and each bucket's root page, yielding between batches.
         """

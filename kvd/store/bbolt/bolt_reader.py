@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from mmap import mmap
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvd.errors import StorageError
 from kvd.store.bbolt import bolt_format as bolt
 
 _CHECKSUM_BYTES: Final = 8
-_Item: TypeAlias = tuple[bytes, bytes, bool]
+type _Item = tuple[bytes, bytes, bool]
 _PAGE_SIZES: Final = tuple(1 << power for power in range(9, 17))
 
 

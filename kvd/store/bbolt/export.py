@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from heapq import merge
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from kvd.store.bbolt.bolt_file import BoltFile, ItemBatches
 from kvd.store.bbolt.v2_bucket import export_v2_bucket
@@ -24,7 +24,6 @@ COMPACTIONS: Final = (b"scheduledCompactRev", b"finishedCompactRev")
 """Keys in etcd's meta bucket for the last scheduled and last finished compaction."""
 
 _STEP_ITEMS: Final = 256
-_T = TypeVar("_T")
 
 
 def export_database(
@@ -92,8 +91,8 @@ def _items_as_one_batch(items: Mapping[bytes, bytes]) -> ItemBatches:
     return lambda: iter([sorted(items.items())])
 
 
-def _encode_in_batches(
-    encode: Callable[[_T], tuple[bytes, bytes]], items: Sequence[_T]
+def _encode_in_batches[T](
+    encode: Callable[[T], tuple[bytes, bytes]], items: Sequence[T]
 ) -> Iterator[list[tuple[bytes, bytes]]]:
     for at in range(0, len(items), _STEP_ITEMS):
         yield [encode(item) for item in items[at : at + _STEP_ITEMS]]

@@ -132,7 +132,7 @@ def load_json(data: bytes) -> Any:  # noqa: ANN401
     """
     try:
         return json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise RequestError(
             ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a cluster request"
         ) from None

@@ -9,7 +9,7 @@ password or recreating the user invalidates all older credentials.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from zlib import crc32
 
 from kvd.base.value_class import ValueClass
@@ -47,7 +47,7 @@ _OWNERS_KEYS: Final = MissingPermission(
     "write permission for all keys that the owner of the lease may write"
 )
 
-Grants: TypeAlias = dict[tuple[bytes, bytes], int]
+type Grants = dict[tuple[bytes, bytes], int]
 """
 A role's permissions: maps (key, range end) to read, write or read-write.
 

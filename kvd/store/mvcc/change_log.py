@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvd.base.untracked import untracked
 from kvd.errors import invariant
@@ -123,7 +123,7 @@ class ChangeMap:
             self._full_parts = self._full_parts[:-1]
 
 
-Changes: TypeAlias = bytes | ChangeMap
+type Changes = bytes | ChangeMap
 """One revision's changes: a single encoded change, or a map of several."""
 
 

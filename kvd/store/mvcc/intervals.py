@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
-Interval: TypeAlias = tuple[bytes, bytes | None]
+type Interval = tuple[bytes, bytes | None]
 """A half-open key range [start, end). An end of None means unbounded."""
 
 EVERYTHING: Final[Interval] = (b"", None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from kvd.base.sorted_map import SortedMap
 from kvd.store.mvcc.intervals import FROM_KEY, Interval, interval
@@ -189,7 +189,7 @@ _ROOT_ROLE: Final = MissingPermission("the root role")
 
 # A function that checks the permissions for one type of request. Its second argument is
 # typed as Any because each function takes a different request class.
-_Rule: TypeAlias = Callable[
+type _Rule = Callable[
     [UserPermissions, Any, LeaseAccessChecker], MissingPermission | None
 ]
 

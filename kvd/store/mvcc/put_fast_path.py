@@ -9,11 +9,11 @@ each attribute by name.
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvd.base.value_class import ValueClass
 
-FastPathPut: TypeAlias = tuple[bytes, bytes, int]
+type FastPathPut = tuple[bytes, bytes, int]
 """A put as (non-empty key, value, lease ID or 0)."""
 
 # Each put builds one, so it is a plain tuple (see docs/design/native-build.rst).

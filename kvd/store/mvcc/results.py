@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvd.base.value_class import ValueClass
 from kvd.store.mvcc.change_log import ChangeMap
@@ -123,4 +123,4 @@ class TxnResult(ValueClass):
         return self.unchanged < len(self.results)
 
 
-OperationResult: TypeAlias = PutResult | DeleteResult | PendingRange | TxnResult
+type OperationResult = PutResult | DeleteResult | PendingRange | TxnResult

@@ -7,13 +7,9 @@ This module is never compiled, because mypyc classes do not support weak referen
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from kvd.errors import InvariantViolated
-
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
 
 class RevisionPin:
@@ -48,9 +44,9 @@ class RevisionPin:
                 f"the history of revision {self._revision} was freed during a read"
             )
 
-    def protect(
-        self, steps: Generator[_Item, None, _Result]
-    ) -> Generator[_Item, None, _Result]:
+    def protect[Item, Result](
+        self, steps: Generator[Item, None, Result]
+    ) -> Generator[Item, None, Result]:
         """
         Run a reader's steps, and hold this pin until they complete or are abandoned.
 
@@ -63,7 +59,7 @@ class RevisionPin:
                 self.check()
                 yield next(steps)
         except StopIteration as done:
-            result: _Result = done.value
+            result: Result = done.value
             return result
 
 

@@ -223,10 +223,12 @@ def _encode_base(
     header: list[bytes],
     leases: dict[int, Lease],
     accounts: list[tuple[int, Iterator[bytes]]],
-) -> Generator[list[bytes], None, None]:
+) -> Generator[list[bytes]]:
     """Encode everything that precedes the change log."""
     yield header
-    yield from _batch_items(map(_encode_lease_item, leases, leases.values()))
+    yield from _batch_items(
+        map(_encode_lease_item, leases, leases.values(), strict=True)
+    )
     for kind, items in accounts:
         yield from _batch_items(map(partial(_encode_item, kind), items))
     first = store.log.first
@@ -522,7 +524,7 @@ def _restore_deletion(
         )
 
 
-def _attach_keys_to_leases(state: SnapshotState) -> Generator[None, None, None]:
+def _attach_keys_to_leases(state: SnapshotState) -> Generator[None]:
     """Rebuild each lease's set of attached keys from the live records."""
     for batch in iter_record_batches(state.store, state.store.revision, EVERYTHING):
         for record in batch:

@@ -314,7 +314,7 @@ class Transaction:
                 self._detached.append((lease, key))
         return True
 
-    def delete_lease_keys(self, lease: Lease) -> Generator[None, None, None]:
+    def delete_lease_keys(self, lease: Lease) -> Generator[None]:
         """Stage the deletion of a lease's keys, as the transaction's only change."""
         live = self._store.live
         for at, key in enumerate(lease.keys.iter_from(b""), start=1):
@@ -340,7 +340,7 @@ class Transaction:
 
     # -- Committing --------------------------------------------------------------------
 
-    def commit(self) -> Generator[None, None, None]:
+    def commit(self) -> Generator[None]:
         """Commit all changes atomically, then detach deleted keys from their leases."""
         self.write_staged_changes()
         for at, (lease, key) in enumerate(self._detached, start=1):

@@ -18,7 +18,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterator
 from itertools import islice
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvd.store.mvcc.history_skipper import HistorySkipper
 from kvd.store.mvcc.interval_tree import IntervalTree
@@ -26,7 +26,7 @@ from kvd.store.mvcc.intervals import Interval
 from kvd.store.mvcc.records import key_of, mod_revision_of
 from kvd.store.mvcc.store import Store
 
-Callback: TypeAlias = Callable[[list[bytes], int], bool]
+type Callback = Callable[[list[bytes], int], bool]
 """
 The callback through which a watcher receives its events.
 

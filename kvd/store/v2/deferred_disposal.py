@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, TypeAlias
+from typing import Any
 
 from kvd.base.sorted_map import SortedMap
 from kvd.store.v2.tree import (
@@ -16,7 +16,7 @@ from kvd.store.v2.tree import (
 
 # The kinds of garbage that a DisposalQueue frees: a removed directory, a dict of a
 # directory's children, and the sorted maps that indexed their TTLs.
-Disposable: TypeAlias = (
+type Disposable = (
     Directory
     | dict[str, StoredNode]
     | SortedMap[Any, None]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvd.errors import Cause, ErrorCode, RequestError
 from kvd.store.v2.commands import Command, Op
@@ -22,7 +22,7 @@ from kvd.store.v2.tree import (
     view_if_long_value,
 )
 
-MutationResult: TypeAlias = Event | RequestError
+type MutationResult = Event | RequestError
 
 IMPORTED_INDEX_MAX: Final = 1 << 52
 """

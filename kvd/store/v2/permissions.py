@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 # A list of key patterns or role names. None means never set, and is shown as JSON null.
-OptionalStrings: TypeAlias = tuple[str, ...] | None
+type OptionalStrings = tuple[str, ...] | None
 
 
 class Permissions(NamedTuple):

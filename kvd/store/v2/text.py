@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
-Value: TypeAlias = bytes | memoryview
+type Value = bytes | memoryview
 """The value of a v2 key. A long one is a memoryview, to avoid copying it."""
 
 LONG_BYTES: Final = 64 << 10

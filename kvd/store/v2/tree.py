@@ -26,7 +26,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator
 from itertools import filterfalse
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 from zlib import crc32
 
 from kvd.base.untracked import untracked
@@ -35,7 +35,7 @@ from kvd.store.v2.text import LONG_BYTES, Value, slice_value
 
 # A v2 key with its value, encoded as created:8 modified:8 expiration:8 value (sizes in
 # bytes, big-endian). An expiration of 0 means permanent.
-File: TypeAlias = bytes
+type File = bytes
 
 BUCKET_MAX: Final = 1024
 # The maximum number of bits of a name's CRC that select its hash bucket in a large
@@ -342,7 +342,7 @@ class Directory:
         return table
 
 
-Node: TypeAlias = File | Directory
+type Node = File | Directory
 
 
 class DirectoryChain(NamedTuple):
@@ -377,7 +377,7 @@ class DirectoryChain(NamedTuple):
         return first
 
 
-StoredNode: TypeAlias = File | Directory | DirectoryChain
+type StoredNode = File | Directory | DirectoryChain
 
 
 def name_bytes(name: str) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvd.base.sorted_map import SortedMap
 from kvd.base.value_class import ValueClass
@@ -13,7 +13,7 @@ from kvd.store.v2.history import HistoryEvent
 from kvd.store.v2.stats import StoreStats
 from kvd.store.v2.tree import Node, PathLookup
 
-Callback: TypeAlias = Callable[[Event | None], None]
+type Callback = Callable[[Event | None], None]
 
 # The maximum number of undelivered events per watcher. Normal writes cannot produce
 # this many in one reactor iteration, but installing a snapshot can. A watcher that

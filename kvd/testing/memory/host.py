@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
@@ -24,7 +24,6 @@ from kvd.testing.memory.net import MemoryNetwork, MemoryReactor
 from kvd.testing.memory.site import MemorySite
 from kvd.testing.worker import SimulatedWorker
 
-T = TypeVar("T")
 EPOCH_NS = 1_700_000_000 * 1_000_000_000
 _CLIENT_PORT = 2379
 _PEER_PORT = 2380
@@ -37,7 +36,7 @@ _HEARTBEAT_MS = 200
 class _ReactorBackedThreadPool(LowPriorityThreads):
     """A thread pool replacement that runs each call in a later reactor iteration."""
 
-    def run(self, call: Callable[[], T]) -> Deferred[T]:
+    def run[T](self, call: Callable[[], T]) -> Deferred[T]:
         done: Deferred[T] = Deferred()
         self._reactor.callLater(0, lambda: maybeDeferred(call).addBoth(done.callback))
         return done

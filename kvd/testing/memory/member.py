@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from kvd.store.v2.history import EventHistory
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.host import Host
 from kvd.testing.memory.net import MemoryReactor
 from kvd.testing.memory.simulation import MemorySimulation
-
-T = TypeVar("T")
 
 
 class Member(Faults):
@@ -78,7 +74,7 @@ class Member(Faults):
         """
         return self._require_running(self._host.parts).v2.index
 
-    def _require_running(self, part: T | None) -> T:
+    def _require_running[T](self, part: T | None) -> T:
         """Return a component of the member, or raise RuntimeError if it is down."""
         if part is None:
             raise RuntimeError(f"member {self.name} is not running")

@@ -73,7 +73,7 @@ class Writer:
                 status, _, _ = self.operator.fetch(
                     self.port, "/v2/keys/queue", "POST", f"value={number}"
                 )
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 continue
             if status == 201:
                 self.acknowledged.append(str(number))

@@ -227,7 +227,7 @@ async def create_with_retries(reactor, client, key, value):
     while True:
         try:
             return await client.create(key, value)
-        except (OutcomeUnknown, NoResponse):
+        except OutcomeUnknown, NoResponse:
             await pause(reactor, 0.2)
         except KeyExists:
             return await client.get(key, quorum=True)

@@ -219,7 +219,7 @@ async def write_with_retries(reactor, client, number):
         try:
             puts = [Put(key, "x") for key in keys]
             await client.txn(when=[absent(keys[0])], then=puts)
-        except (OutcomeUnknown, NoResponse):
+        except OutcomeUnknown, NoResponse:
             await deferLater(reactor, 0.2)
         else:
             return

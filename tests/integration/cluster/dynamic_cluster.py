@@ -213,7 +213,7 @@ def request_change(
         connection.request(method, path, body, kind)
         response = connection.getresponse()
         content = response.read()
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return 500, {}
     finally:
         connection.close()

@@ -75,7 +75,7 @@ class Client:
             response = self._connection.getresponse()
             content = response.read()
             parsed = json.loads(content)
-        except (OSError, HTTPException, ValueError):
+        except OSError, HTTPException, ValueError:
             self.hop()
             return HttpResult(0, 0, {})
         if response.status >= 500:

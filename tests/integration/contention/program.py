@@ -16,7 +16,6 @@ import time
 import traceback
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, gatherResults
@@ -27,7 +26,6 @@ from kvd.client.v3 import Client
 from kvd.net.http_client import ResponseLostError
 from tests.integration.contention.record import PULSE_SECONDS, STALL_SECONDS, WorkerLog
 
-T = TypeVar("T")
 LIMITS = Limits(request_seconds=1.5, connect_seconds=1.0)
 WIND_DOWN = "wind-down"
 """Name of the file whose existence signals that fault injection has stopped."""
@@ -90,7 +88,7 @@ class RoleContext:
         for waited in tuple(self._waiting):
             waited.cancel()
 
-    async def wait_or_stop(self, waited: Deferred[T]) -> T:
+    async def wait_or_stop[T](self, waited: Deferred[T]) -> T:
         """
         Await a Deferred, canceling it if the worker shuts down.
 

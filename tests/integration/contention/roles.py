@@ -103,7 +103,7 @@ async def count_by_name(work: RoleContext) -> None:
             adding = counter.add(operation=f"{work.who}-{serial}")
             try:
                 await work.wait_or_stop(adding)
-            except (NoResponse, OutcomeUnknown):
+            except NoResponse, OutcomeUnknown:
                 continue
             break
         work.note("added", of="named")

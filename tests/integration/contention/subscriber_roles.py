@@ -128,7 +128,7 @@ async def publish_messages(work: RoleContext) -> None:
             work.note("saying", of=of, text=text)
             try:
                 offset = await work.wait_or_stop(topic.publish(text))
-            except (NoResponse, OutcomeUnknown):
+            except NoResponse, OutcomeUnknown:
                 continue
             work.note("said", of=of, offset=offset, text=text)
             if is_winding_down:
@@ -231,7 +231,7 @@ async def write(work: RoleContext, key: str, value: str | None) -> bool:
     operation = Delete(path) if value is None else Put(path, value)
     try:
         done = await work.wait_or_stop(work.client.txn(then=[operation]))
-    except (NoResponse, OutcomeUnknown):
+    except NoResponse, OutcomeUnknown:
         return False
     work.note("set", key=key, value=value, index=done.revision)
     return True

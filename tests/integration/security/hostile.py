@@ -45,7 +45,7 @@ class AttackConnection:
                 if not data:
                     break
                 received += data
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             pass
         return received
 
@@ -117,7 +117,7 @@ def endless_headers(visit: AttackConnection) -> str:
         visit.say(LINE)
         for number in range(40_000):
             visit.say(b"X-%d: %s\r\n" % (number, b"y" * 90))
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         return "cut"
     return visit.read_response()
 
@@ -149,7 +149,7 @@ def large_body(visit: AttackConnection) -> str:
         visit.say(LINE, FORM, b"Content-Length: 12000000\r\n\r\n")
         for _ in range(120):
             visit.say(b"v" * 100_000)
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         pass
     return visit.read_response()
 
@@ -169,7 +169,7 @@ def pipelined(visit: AttackConnection) -> str:
     try:
         for _ in range(50):
             visit.say(GET * 40)
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         return "held back"
     return visit.read_response()
 
@@ -281,7 +281,7 @@ class Attacker(threading.Thread):
                 continue
             try:
                 self.counts[f"{attack.__name__}: {attack(visit)}"] += 1
-            except (TimeoutError, ConnectionError, BrokenPipeError):
+            except TimeoutError, ConnectionError, BrokenPipeError:
                 self.counts[f"{attack.__name__}: cut"] += 1
             except OSError as problem:
                 self.counts[f"{attack.__name__}: {problem.strerror}"] += 1

@@ -66,7 +66,7 @@ def _succeeds(client, method, **fields):
     try:
         with client.connect(client.pods()["kvd-0"].address, 30) as connection:
             call(connection, method, **fields)
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return False
     return True
 

@@ -136,7 +136,7 @@ class ControlPlane:
                 api.request(method, path, body, {"Content-Type": f"application/{kind}"})
                 response = api.getresponse()
                 return response.read() if response.status < 300 else None
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 return None
 
     def get(self, path):

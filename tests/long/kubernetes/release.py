@@ -325,7 +325,7 @@ class Writer(_Client):
                         put = self._release.call_as_root(connection, "kv/put", key=key)
                         revision = int(put["header"]["revision"])
                         self.acknowledged.append((key, revision, time.monotonic()))
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 continue
 
     @contextmanager

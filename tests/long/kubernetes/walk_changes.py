@@ -126,7 +126,7 @@ class Walk:
             address = socket.gethostbyname(f"kvd.{release.namespace}.svc.cluster.local")
             with release.connect(address, 10) as connection:
                 release.call_as_root(connection, "kv/put", key=key)
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False
         self._acknowledged.add(key)
         return True

@@ -138,7 +138,7 @@ class Publisher:
         """Publish one message, and record its offset if it was acknowledged."""
         try:
             offset = await self.rng.choice(self.topics).publish("x")
-        except (NoResponse, OutcomeUnknown):
+        except NoResponse, OutcomeUnknown:
             return
         self.at.append(offset)
 

@@ -95,5 +95,5 @@ def _count_keys(
             "kv/range", message, reads=True
         )
         return int(found.get("count", 0))
-    except (ClusterError, CommandError, KeysApiError):
+    except ClusterError, CommandError, KeysApiError:
         return 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import attrs
 from prometheus_client.parser import text_string_to_metric_families
@@ -35,7 +35,7 @@ from kvd.net.retry_rules import Verdict
 HEALTH_STATUSES: Final = frozenset({200, 503})
 _STORE_IS_FULL: Final = "ALARM NOSPACE"
 
-MemberLists: TypeAlias = Mapping[str, Sequence[Member]]
+type MemberLists = Mapping[str, Sequence[Member]]
 """The member list of each endpoint that returned one."""
 
 

@@ -8,14 +8,13 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from http import HTTPStatus
 from http.client import responses
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvd.cli.kvctl.connection.transport import EndpointResponse
 from kvd.cli.kvctl.errors import ErrorResponse, InvalidResponse
 from kvd.health.member import Member
 
 ObjectPairsHook = Callable[[list[tuple[str, Any]]], dict[str, Any]]
-T = TypeVar("T", str, list[Any], dict[str, Any])
 MEMBERS_PATH: Final = "/v2/members"
 _ID_PATTERN: Final = re.compile("[0-9a-f]{0,16}")
 _NAMES: Final[dict[type, str]] = {str: "string", list: "list", dict: "object"}
@@ -47,7 +46,9 @@ def parse_object(
     return document
 
 
-def typed_field(document: Mapping[str, Any], name: str, kind: type[T]) -> T:
+def typed_field[T: (str, list[Any], dict[str, Any])](
+    document: Mapping[str, Any], name: str, kind: type[T]
+) -> T:
     """
     Return a field of the given type, or an empty value if it is missing.
 
@@ -63,7 +64,9 @@ def typed_field(document: Mapping[str, Any], name: str, kind: type[T]) -> T:
     return value
 
 
-def list_field(document: Mapping[str, Any], name: str, kind: type[T]) -> list[T]:
+def list_field[T: (str, list[Any], dict[str, Any])](
+    document: Mapping[str, Any], name: str, kind: type[T]
+) -> list[T]:
     """
     Return a list field with items of the given type, or ``[]`` if it is missing.
 

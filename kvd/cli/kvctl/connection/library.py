@@ -12,7 +12,7 @@ import os
 import re
 from collections.abc import Coroutine, Sequence
 from concurrent.futures import Future
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -42,7 +42,6 @@ from kvd.client import (
 from kvd.client.bridge.background import reactor_thread
 from kvd.net.client_protocol import error_kinds
 
-T = TypeVar("T")
 _CONNECT_ERROR: Final = re.compile(r"[A-Z][\w ]++: (\d++): ([\w ]++)\.")
 """Twisted's message for a failed connection, which ends with the system's."""
 
@@ -52,7 +51,7 @@ def background_reactor() -> Reactor:
     return cast(Reactor, reactor_thread(os.getpid()).reactor)
 
 
-def run_coroutine(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_coroutine[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine in the library's thread, and wait for it. Ctrl-C cancels it."""
     thread, outcome = reactor_thread(os.getpid()), Future[T]()
     running: Deferred[None] = Deferred()

@@ -183,7 +183,7 @@ def _load_certificates(path: str, context: ssl.SSLContext) -> list[Block]:
             der = block.der()
             try:
                 context.load_verify_locations(cadata=der)
-            except (ssl.SSLError, ValueError):
+            except ssl.SSLError, ValueError:
                 raise block.error() from None
     return blocks
 

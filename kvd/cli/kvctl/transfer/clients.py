@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from http import HTTPStatus
 from math import inf
-from typing import Any, Final, ParamSpec, TypeAlias, TypeVar
+from typing import Any, Final
 
 import attrs
 from twisted.internet.defer import DeferredList, DeferredSemaphore
@@ -23,9 +23,7 @@ from kvd.client.v3 import Client as V3Client
 from kvd.client.v3 import PermissionDenied
 from kvd.net.client_protocol import ErrorKind, error_kind
 
-P = ParamSpec("P")
-T = TypeVar("T")
-KeyFilter: TypeAlias = Sequence[bytes] | None
+type KeyFilter = Sequence[bytes] | None
 """A sorted list of keys to read, or None to read all keys."""
 Reporter = Callable[[str], object]
 LIMITS: Final = Limits(
@@ -63,7 +61,7 @@ class ClusterClients:
     last_error: ClientError | None = attrs.field(default=None, init=False)
     _reported_seconds: float = attrs.field(default=-inf, init=False)
 
-    async def send(
+    async def send[**P, T](
         self, request: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """
@@ -75,7 +73,7 @@ class ClusterClients:
         """
         return await self._retry(partial(request, *args, **kwargs), self._should_retry)
 
-    async def send_once(
+    async def send_once[**P, T](
         self, request: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Like :meth:`send`, but never repeat a write that may have been applied."""
@@ -85,7 +83,7 @@ class ClusterClients:
 
         return await self._retry(partial(request, *args, **kwargs), retry_if)
 
-    async def _retry(
+    async def _retry[T](
         self, send: Callable[[], Awaitable[T]], retry_if: Callable[[ClientError], bool]
     ) -> T:
         deadline = self.v3.clock.seconds() + self.retry_seconds
@@ -167,7 +165,7 @@ async def try_import(importing: Awaitable[object]) -> bool:
     """
     try:
         await importing
-    except (PermissionDenied, Unauthorized):
+    except PermissionDenied, Unauthorized:
         return False
     except RequestRejected as problem:
         if problem.status != HTTPStatus.NOT_FOUND and _TOO_OLD not in problem.message:
@@ -176,7 +174,7 @@ async def try_import(importing: Awaitable[object]) -> bool:
     return True
 
 
-async def run_concurrently(
+async def run_concurrently[T](
     items: Iterable[T],
     work: Callable[[T], Coroutine[Any, Any, object]],
     limit: int = _REQUESTS_MAX,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 
@@ -31,8 +31,6 @@ from kvd.cli.kvctl.transfer.records import MARKER
 from kvd.client import ClientError
 from kvd.net.endpoint import parse_endpoint
 
-T = TypeVar("T")
-
 
 @attrs.frozen
 class ClusterEnd:
@@ -47,7 +45,7 @@ class ClusterEnd:
     clients: ClusterClients
     error_status: int
 
-    def run(self, transfer: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, transfer: Coroutine[Any, Any, T]) -> T:
         """
         Run a coroutine that uses :attr:`clients`, and return its result.
 

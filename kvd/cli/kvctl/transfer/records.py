@@ -241,7 +241,7 @@ def decode(text: str, api: str = "2") -> Line:
     try:
         # The document is typed as Any because each field is validated separately.
         document: Any = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise MalformedLine(_NOT_AN_OBJECT) from None
     if not isinstance(document, dict):
         raise MalformedLine(_NOT_AN_OBJECT)
@@ -324,7 +324,7 @@ def _parse_bytes_field(document: Mapping[str, object], name: str) -> bytes:
         if name.endswith("64"):
             return base64.b64decode(content, validate=True)
         return content.encode("utf-8")
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         expected = "base64" if name.endswith("64") else "valid Unicode"
         raise MalformedLine(f'the "{name}" field must be {expected}') from None
 

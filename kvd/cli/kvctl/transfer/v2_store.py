@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias
 
 import attrs
 
@@ -44,7 +43,7 @@ from kvd.client.values import Text
 _MARKER = f"/_{MARKER}"
 # The key that is imported, and then deleted, to raise the etcd index.
 _INDEX_KEY = "/_kvctl-import"
-_Write: TypeAlias = Callable[..., Awaitable[Response]]
+type _Write = Callable[..., Awaitable[Response]]
 
 
 @attrs.define(eq=False)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -39,7 +39,6 @@ from kvd.client.v3 import (
     prefix,
 )
 
-T = TypeVar("T")
 _KEYS_PER_TXN: Final = 20
 """
 How many keys to read in one transaction. It is small, because values can be large.
@@ -379,7 +378,7 @@ class V3Store:
 
         return await self._write_with_leases(records, send)
 
-    async def _write_with_leases(
+    async def _write_with_leases[T](
         self,
         records: tuple[Record, ...],
         send: Callable[[Sequence[Record]], Awaitable[T]],

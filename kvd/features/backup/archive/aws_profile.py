@@ -78,6 +78,6 @@ def _read_file(path: str, *, is_required: bool) -> configparser.RawConfigParser:
         if is_required and not isinstance(error, FileNotFoundError):
             raise ArchiveError(f"cannot read {path}: {error.strerror}") from None
     # Hide the parser's error message, which could quote secrets from the file.
-    except (configparser.Error, UnicodeError):
+    except configparser.Error, UnicodeError:
         raise ArchiveError(f"{path} is not a valid AWS credentials file") from None
     return parser

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 from twisted.internet.task import deferLater
@@ -35,8 +35,6 @@ from kvd.raft.messages import Entry
 from kvd.replica.storage.worker import Worker
 from kvd.store.membership.codec import encode_archive_claims_request
 from kvd.store.membership.feature_level import ARCHIVE_CLAIMS
-
-T = TypeVar("T")
 
 PENDING_CLAIMS_MAX: Final = 16
 """How many claims the cluster remembers whose upload may or may not have happened."""
@@ -169,7 +167,7 @@ class Tenure:
         position = self._source.position()
         return position._replace(elapsed_ms=self.elapsed_ms, claim=self.claim)
 
-    async def call(self, job: Callable[[], T], worker: Worker | None = None) -> T:
+    async def call[T](self, job: Callable[[], T], worker: Worker | None = None) -> T:
         """Run a blocking job in a thread."""
         try:
             return await (worker or self._worker).call(job)

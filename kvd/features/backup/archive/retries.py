@@ -5,14 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 
 from kvd.errors import ArchiveCorrupt, ArchiveUnreachable
 from kvd.features.backup.archive.stores import ObjectStore
-
-T = TypeVar("T")
 
 OUTAGE_SECONDS_MAX: Final = 300
 """How long one request is retried while the store is unreachable."""
@@ -65,7 +63,7 @@ class RetryingStore:
     def delete(self, directory: str, names: Sequence[str]) -> None:
         self._retry(partial(self._store.delete, directory, names))
 
-    def confirm_corruption(self, read: Callable[[], T]) -> T:
+    def confirm_corruption[T](self, read: Callable[[], T]) -> T:
         """
         Call ``read`` until it succeeds, or raises the same ``ArchiveCorrupt`` twice.
 
@@ -85,7 +83,7 @@ class RetryingStore:
             "the store returns different data each time; run the command again"
         )
 
-    def _retry(self, request: Callable[[], T]) -> T:
+    def _retry[T](self, request: Callable[[], T]) -> T:
         deadline, pause = 0.0, 0.25
         while True:
             try:

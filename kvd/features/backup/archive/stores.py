@@ -13,7 +13,7 @@ from functools import partial
 from importlib import import_module
 from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, cast
 
 from kvd.base.atomic_file import atomic_writer
 from kvd.base.disk import RealDisk
@@ -23,7 +23,6 @@ from kvd.features.backup.archive.aws_profile import read_profile_credentials
 if TYPE_CHECKING:
     from obstore.store import S3Config, S3Store
 
-T = TypeVar("T")
 
 _URL: Final = re.compile(r"file://(/.+)|s3://([a-z0-9][-a-z0-9._]+)((?:/[-\w.=]+)*)/?")
 _ERROR_BODY: Final = re.compile("[<{\n]")
@@ -265,7 +264,7 @@ class BucketStore:
         self._credentials = credentials
         return credentials
 
-    def _request(
+    def _request[T](
         self,
         send: Callable[[S3Store], T],
         upload_bytes: int = 0,
@@ -287,7 +286,7 @@ class BucketStore:
                 client = self._clients.get(settings) or self._create_client(settings)
                 self._clients[settings] = client
                 result = send(client)
-            except (KeyboardInterrupt, SystemExit):
+            except KeyboardInterrupt, SystemExit:
                 raise
             except BaseException as error:  # noqa: BLE001 -- a Rust panic is no Exception
                 self._clients, self._credentials = {}, None

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import cache, partial
 from threading import Thread
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
 
 import attrs
 
@@ -32,9 +32,6 @@ from kvd.features.backup.archive import claims
 from kvd.features.backup.archive.stores import ObjectStore, has_objects
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import ENTRIES_MAX, AppendEntries, Entry
-
-T = TypeVar("T")
-U = TypeVar("U")
 
 OBJECT_BYTES: Final = 4 << 20
 """
@@ -300,7 +297,7 @@ def read_timelines(store: ObjectStore) -> Iterator[BackupTimeline]:
     return (it for it in prefetch(read, names, _LARGE_REQUESTS_MAX) if it.last.time_ns)
 
 
-def prefetch(
+def prefetch[T, U](
     fetch: Callable[[T], U], items: Iterable[T], threads: int = _SMALL_REQUESTS_MAX
 ) -> Iterator[U]:
     """Like ``map``, but run a bounded number of calls in advance, in threads."""
@@ -313,7 +310,7 @@ def prefetch(
         yield pending.popleft().result()
 
 
-def _run_in_thread(job: Callable[[], T]) -> Future[T]:
+def _run_in_thread[T](job: Callable[[], T]) -> Future[T]:
     """Start a job that, unlike one in a thread pool, cannot delay an exit."""
     future: Future[T] = Future()
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import PurePosixPath
-from typing import Final, TypeAlias
+from typing import Final
 
 import attrs
 
@@ -48,7 +48,7 @@ SAVE_BYTES: Final = 1 << 20
 # A progress message is reported after this many 1 MiB snapshot chunks are copied.
 _PROGRESS_CHUNKS: Final = 32
 
-ContentsReader: TypeAlias = Callable[
+type ContentsReader = Callable[
     [Disk, StorageSettings], Generator[str, None, DataDirContents]
 ]
 
@@ -237,7 +237,7 @@ class _BackupTarget:
 
     def write(
         self, contents: DataDirContents, identity: Identity, origin: Origin
-    ) -> Generator[str, None, None]:
+    ) -> Generator[str]:
         """Write the snapshot, the WAL and finally the identity file of the backup."""
         checksum = BackupChecksum(contents)
         yield from self._write_snapshot(contents, identity, checksum)
@@ -307,7 +307,7 @@ class _BackupTarget:
 
     def _write_snapshot(
         self, contents: DataDirContents, identity: Identity, checksum: BackupChecksum
-    ) -> Generator[str, None, None]:
+    ) -> Generator[str]:
         file = contents.snapshot
         if file is None:
             return

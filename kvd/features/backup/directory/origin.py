@@ -47,7 +47,7 @@ def identify_source(disk: Disk, source: DataDir) -> Origin:
     try:
         data = disk.read(source.directory_id_path, 0, DIRECTORY_IDENTITY_BYTES_MAX)
         return Origin(source.data_dir, decode_directory_identity(data).directory_id)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return Origin(source.data_dir)
 
 
@@ -66,7 +66,7 @@ def read_origin(disk: Disk, backup: DataDir) -> Origin:
     try:
         fields = json.loads(disk.read(backup.origin_path, 0, _BYTES_MAX))
         return Origin(str(fields["path"]), int(fields["directory_id"], 16))
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return Origin()
 
 

@@ -66,7 +66,7 @@ def read_restored_cluster(disk: Disk, data: DataDir) -> NewCluster:
         applied_index = _applied_index(database)
     except _UsedByEtcd:
         raise etcd_data_error(database) from None
-    except (pb.DecodeError, LookupError, TypeError, ValueError, StorageError):
+    except pb.DecodeError, LookupError, TypeError, ValueError, StorageError:
         raise etcd_data_error(
             database,
             "Its files are incomplete or corrupt. If you have just restored it, move "

@@ -62,7 +62,7 @@ class SignedTokens:
         settings = self._settings
         try:
             token = self._sign(V3Identity("", 0))
-        except (AttributeError, TypeError, ValueError, jwt.PyJWTError):
+        except AttributeError, TypeError, ValueError, jwt.PyJWTError:
             raise _invalid_key_error(
                 settings.private_key, f"private key for {settings.method}"
             ) from None

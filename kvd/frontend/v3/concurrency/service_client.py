@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Coroutine
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -22,9 +22,6 @@ from kvd.store.mvcc.rpc_errors import (
     Status,
 )
 from kvd.store.protobuf import messages as pb
-
-T = TypeVar("T", bound=pb.Message)
-R = TypeVar("R")
 
 # The memory of a paused Lock or Election call. Its name and value are copied into the
 # keys, comparisons and ranges of the requests that it makes.
@@ -78,7 +75,7 @@ class ServiceClient:
         self._request_bytes_max: Final = request_bytes_max
         self.claims: Final[dict[bytes, KeyClaim]] = {}
 
-    def run(self, request: pb.Message, call: Coroutine[Any, Any, R]) -> Deferred[R]:
+    def run[R](self, request: pb.Message, call: Coroutine[Any, Any, R]) -> Deferred[R]:
         """
         Run a coroutine that serves a request, within its client's memory budget.
 
@@ -135,7 +132,7 @@ class ServiceClient:
             raise _with_unknown_status(rejected.rejection) from rejected
         return events
 
-    def _call(
+    def _call[T: pb.Message](
         self, method: str, caller: Caller, request: pb.Message, kind: type[T]
     ) -> Deferred[T]:
         # A coroutine would keep the request in memory until the response arrives.

@@ -16,7 +16,7 @@ from collections.abc import Callable, Generator, Mapping
 from decimal import Decimal
 from functools import cache
 from json import JSONDecoder
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from google.protobuf.descriptor import FieldDescriptor
 
@@ -79,7 +79,7 @@ def _reject_nan_and_infinity(name: str) -> None:
 _DECODER: Final = JSONDecoder(
     parse_float=_RawNumber, parse_constant=_reject_nan_and_infinity
 )
-_ExtractedFields: TypeAlias = list[tuple[Message, str, bytes]]
+type _ExtractedFields = list[tuple[Message, str, bytes]]
 
 
 class JsonBody:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message_factory import GetMessageClass
@@ -37,7 +37,7 @@ _BASE64_BYTES: Final = STEP_BYTES // 4 * 3
 _WINDOW_BYTES: Final = 4 << 10
 
 # A function that renders one field value as JSON.
-_Write: TypeAlias = Callable[[Any], str]
+type _Write = Callable[[Any], str]
 
 
 def message_json(message: Message) -> str:

@@ -243,7 +243,7 @@ class QueueModel(Model):
             await self.trial.impatiently(queue.put(text), 0.2)
         except NoResponse:
             self.puts[text] = False
-        except (CancelledError, OutcomeUnknown):
+        except CancelledError, OutcomeUnknown:
             pass
         else:
             self.puts[text] = True

@@ -56,7 +56,7 @@ def test_decoder_agrees_with_hpack_on_random_blocks(blocks):
             return
         try:
             expected = [tuple(field) for field in library.decode(block, raw=True)]
-        except (HPACKError, IndexError):
+        except HPACKError, IndexError:
             with pytest.raises(HeaderBlockError):
                 ours.decode(block)
             return

@@ -128,7 +128,7 @@ class FaultInjector:
             action()
         except PowerCut:
             return False
-        except (KvdError, OSError):
+        except KvdError, OSError:
             if self.is_healthy:
                 raise
             return False

@@ -66,7 +66,7 @@ def test_compare_and_swap_to_the_same_value_counts_as_a_ttl_refresh_on_a_low_dis
     assert space_for(Op.COMPARE_AND_SWAP, "", prev_index=7) is FULL
 
 
-@pytest.mark.parametrize("kind", get_args(Change))
+@pytest.mark.parametrize("kind", get_args(Change.__value__))
 def test_auth_request_needs_the_whole_reserve_only_if_it_stores_an_account(kind):
     change, expected = BY_CHANGE[kind]
     body = encode_auth_request(AuthRequest(V2Identity("root", 1), change))

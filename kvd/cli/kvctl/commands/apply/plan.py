@@ -164,7 +164,7 @@ class Applier:
             current = await self._compare()
             if not current.changes:
                 return attrs.evolve(sent, revision=current.revision)
-        except (ClientError, CommandError):
+        except ClientError, CommandError:
             pass  # Such an error would wrongly suggest that nothing was applied.
         raise CommandError(
             "the response was lost, so either all changes are applied or none",

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
-from typing import Final, TypeAlias
+from typing import Final
 
 import attrs
 
@@ -29,7 +29,7 @@ _IN_ORDER_KEY: Final = re.compile(rb".*/([0-9]{20})/?", re.DOTALL)
 _BATCH_KEYS_MAX: Final = 128
 _BATCH_BYTES_MAX: Final = 256 << 10
 
-_Line: TypeAlias = tuple[int, Record]
+type _Line = tuple[int, Record]
 """A record and its line number."""
 
 

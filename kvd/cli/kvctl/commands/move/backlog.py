@@ -9,7 +9,7 @@ faster than the target responds (``docs/design/v3-store.rst``).
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from twisted.internet.defer import Deferred, DeferredQueue, DeferredSemaphore
 from twisted.python.failure import Failure
@@ -20,7 +20,7 @@ from kvd.cli.kvctl.transfer.v3_store import V3Store
 from kvd.client.v2 import Watch
 from kvd.client.v3 import Watch as V3Watch
 
-Store: TypeAlias = V2Store | V3Store
+type Store = V2Store | V3Store
 _KEYS_MAX: Final = 10_000
 _BYTES_MAX: Final = 16 << 20
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from kvd.base.gocompat import strings
 from kvd.cli.kvctl.apis.v2_keys import encode_json, escape_path
@@ -18,7 +18,7 @@ from kvd.net.client_protocol import ErrorKind, error_kinds
 
 _NEW_PASSWORD: Final = "New password: "  # noqa: S105 -- a prompt
 _AUTH_ENABLE_PATH: Final = "/v2/auth/enable"
-_Patterns: TypeAlias = Sequence[str] | None
+type _Patterns = Sequence[str] | None
 """
 The keys, or key prefixes ending in ``*``, that a role may access. None if the role was
 never granted any.

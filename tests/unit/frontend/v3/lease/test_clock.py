@@ -147,8 +147,8 @@ def test_leases_are_revoked_in_deadline_order_at_1000_per_second():
     for _ in range(25):
         member.run(0.1)
         counts.append(len(member.requests("lease_revoke")))
-    assert max(map(sub, counts[1:], counts)) == REVOKES_MAX
-    assert max(map(sub, counts[10:], counts)) == 1000
+    assert max(map(sub, counts[1:], counts, strict=False)) == REVOKES_MAX
+    assert max(map(sub, counts[10:], counts, strict=False)) == 1000
     revoked = member.requests("lease_revoke")
     assert len(revoked) == 3000
     assert all(request.ID % 2 == 0 for request in revoked[:1500])
