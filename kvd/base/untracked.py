@@ -26,8 +26,7 @@ def untracked[T](container: T) -> T:
     """
     Exclude a container, but not its items, from garbage collections, and return it.
 
-    This costs about 2,000 instructions if the container was tracked. Before Python
-    3.14, storing a container in a dict tracks that dict again, so repeat the call then.
+    This costs about 2,000 instructions if the container was tracked.
 
     :param container: a list, dict, deque, tuple or instance of a kvd class. Other
         types, such as iterators, may crash the interpreter when they are freed.

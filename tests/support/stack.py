@@ -13,8 +13,8 @@ def call_on_fixed_stack(function, *arguments):
     """
     Call a function in a thread with a stack of 4 MiB, and return its result.
 
-    From Python 3.14, only the size of the stack limits the depth of JSON documents,
-    and that of the main thread depends on ``ulimit -s``.
+    Only the size of the stack limits the depth of JSON documents, and that of the main
+    thread depends on ``ulimit -s``.
     """
     before = threading.stack_size(_STACK_BYTES)
     try:

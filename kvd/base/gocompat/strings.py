@@ -14,9 +14,7 @@ _MEDIA_TYPE = re.compile(rb"%b(?:/%b)?" % (_TOKEN.pattern, _TOKEN.pattern))
 _SPACE = b" \t\n\v\f\r"
 # Matches one Content-Type parameter: its name, its value as a token or a quoted string,
 # and trailing whitespace. In a quoted string, a backslash escapes only special
-# characters. Each byte can match in only one way, so there is no backtracking. A
-# possessive group must fail on its first byte, because Python before 3.11.5 otherwise
-# resumes at the wrong position.
+# characters. Each byte can match in only one way, so there is no backtracking.
 _MEDIA_PARAMETER = re.compile(
     rb";[ \t\n\v\f\r]*+([!#$%&'*+\-.^_`|~0-9A-Za-z]++)[ \t\n\v\f\r]*+=[ \t\n\v\f\r]*+"
     rb"(?:[!#$%&'*+\-.^_`|~0-9A-Za-z]++"

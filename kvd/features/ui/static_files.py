@@ -80,8 +80,8 @@ class StaticFile:
 
 
 def _list_files(directory: Path) -> Iterator[Path]:
-    # Since Python 3.12, rglob() hides errors. A brief lack of file descriptors would
-    # leave the web UI without files until the next restart.
+    # rglob() would hide errors. A brief lack of file descriptors would then leave the
+    # web UI without files until the next restart.
     for path in directory.iterdir():
         yield from _list_files(path) if path.is_dir() else [path]
 

@@ -76,14 +76,13 @@ class Lessor:
     """
 
     def __init__(self) -> None:
-        self.leases: dict[int, Lease] = {}
+        self.leases: dict[int, Lease] = untracked({})
         self.checksum = self.granted = self.revoked = 0
         self.changes: list[int] | None = None
 
     def grant(self, lease_id: int, lease: Lease) -> None:
         """Add a lease under an unused ID."""
         self.leases[lease_id] = lease
-        untracked(self.leases)
         self.checksum += lease_checksum(lease_id, lease)
         self.granted += 1
         if self.changes is not None:

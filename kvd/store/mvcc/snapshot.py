@@ -419,7 +419,7 @@ def _read_state(source: _ItemReader) -> Generator[None, None, SnapshotState]:
         )
     store = Store(first - 1, compacted)
     store.log = ChangeLog(first)
-    state = SnapshotState(store, {}, Alarms(), Accounts())
+    state = SnapshotState(store, untracked({}), Alarms(), Accounts())
     history = _HistoryLoader(store)
     budget = _STEP_BYTES
     while True:
@@ -481,7 +481,6 @@ def _restore_lease(state: SnapshotState, kind: int, content: bytes) -> None:
         lease_id, ttl, remaining, created = _OWNED_LEASE.unpack_from(content)
         owner = LeaseOwner(content[_OWNED_LEASE.size :].decode(), created)
     lease = state.leases[lease_id] = Lease(ttl, remaining, owner)
-    untracked(state.leases)
     state.lease_sum += lease_checksum(lease_id, lease)
 
 

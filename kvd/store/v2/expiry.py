@@ -64,7 +64,7 @@ class ExpiryIndex:
 
     def __init__(self) -> None:
         self.size = 0
-        self._groups: dict[str, SortedMap[tuple[int, str], None]] = {}
+        self._groups: dict[str, SortedMap[tuple[int, str], None]] = untracked({})
         self._paths: SortedMap[str, None] = SortedMap()
         self._next_expirations: SortedMap[tuple[int, str, str], None] = SortedMap()
 
@@ -76,7 +76,6 @@ class ExpiryIndex:
         group = self._groups.get(directory)
         if group is None:
             group = self._groups[directory] = SortedMap()
-            untracked(self._groups)
             self._paths.put(directory, None)
             self.size += PATH_COPIES * path_bytes(directory)
         before = group.first()

@@ -500,7 +500,6 @@ def _store_child(items: dict[str, StoredNode], name: str, node: StoredNode) -> N
     items[name] = node
     if not isinstance(node, bytes):
         untracked(node)
-        untracked(items)  # Storing a container may have tracked it again.
 
 
 class _Bucket:
