@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import product
 from typing import Final
+lazy from difflib import SequenceMatcher
 
 import click
 
@@ -126,7 +127,5 @@ def find_differences(
 
 
 def _resembles_endpoints(variable: str) -> bool:
-    from difflib import SequenceMatcher  # noqa: PLC0415 -- rarely needed
-
     name = variable.partition("_")[2].upper()
     return SequenceMatcher(a=name, b="ENDPOINTS").ratio() >= _MISSPELLING_SIMILARITY

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import click
+lazy from click.shell_completion import CompletionItem
 
 from kvd.base.gocompat.flags import parse_duration_seconds
-
-if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
 
 
 class _KeyType(click.types.StringParamType):
@@ -22,8 +20,6 @@ class _KeyType(click.types.StringParamType):
     def shell_complete(
         self, ctx: click.Context, _param: click.Parameter, incomplete: str
     ) -> list[CompletionItem]:
-        from click.shell_completion import CompletionItem  # noqa: PLC0415 -- lazy import
-
         return [CompletionItem(key) for key in ctx.obj(ctx, incomplete)]
 
 

@@ -32,6 +32,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from threading import Thread
 from typing import Final, NamedTuple
+lazy from ctypes import CDLL, c_ulong
 
 TERMINAL_SIGNALS: Final = (signal.SIGINT, signal.SIGQUIT)
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP, *TERMINAL_SIGNALS)
@@ -261,8 +262,6 @@ def _receive_number(channel: socket.socket) -> int | None:
 
 def _adopt_orphans() -> None:
     if sys.platform == "linux":
-        from ctypes import CDLL, c_ulong  # noqa: PLC0415 -- needed only on Linux
-
         CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(c_ulong, (1, 0, 0, 0)))
 
 

@@ -6,6 +6,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, TextIO, cast
 
+lazy from rich.console import Console
+lazy from rich.file_proxy import FileProxy
+lazy from rich.markup import escape
+lazy from rich.progress import Progress
+
 from kvd.base.gocompat.strings import printable
 
 if TYPE_CHECKING:
@@ -30,11 +35,6 @@ def progress_bar(
     if not streams.err.isatty():
         yield lambda *_: None
         return
-    from rich.console import Console  # noqa: PLC0415 -- on a terminal only
-    from rich.file_proxy import FileProxy  # noqa: PLC0415
-    from rich.markup import escape  # noqa: PLC0415
-    from rich.progress import Progress  # noqa: PLC0415
-
     console = Console(file=streams.err)
     # A bar may be shown for days, so limit refreshes to keep CPU use low.
     with Progress(console=console, transient=True, refresh_per_second=4) as progress:

@@ -15,6 +15,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from itertools import chain, islice
 from typing import BinaryIO, Final, NamedTuple, TextIO
+lazy from getpass import getpass
 
 from kvd.base.gocompat.strings import printable
 from kvd.base.secret_text import read_secret_line
@@ -141,8 +142,6 @@ def prompt_password(streams: Streams, prompt: str) -> str:
     Only a terminal shows the prompt, because standard output may carry data.
     """
     if streams.stdin.isatty():
-        from getpass import getpass  # noqa: PLC0415 -- lazy import
-
         try:
             return getpass(printable(prompt))
         except EOFError:

@@ -19,6 +19,7 @@ from kvd.cli.kvctl.errors import (
     command_error,
 )
 from kvd.net.endpoint import Endpoint, parse_endpoint
+lazy from kvd.cli.kvctl.connection.srv import client_urls
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
@@ -147,8 +148,6 @@ def _discover_endpoints(context: Context) -> list[str]:
     domain, insecure = _srv_domain(context)
     if not domain:
         return []
-    from kvd.cli.kvctl.connection.srv import client_urls  # noqa: PLC0415 -- slow import
-
     service = context.string_flag("discovery-srv-name")
     urls = []
     for url in client_urls(domain, service):

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from functools import cache, partial
 from itertools import takewhile
 from os.path import exists, isfile, islink
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import attrs
 from pybase64 import b64decode
@@ -49,9 +49,8 @@ from kvd.replica.apply.sections import SectionReader
 from kvd.store.state_machine import run_to_completion
 
 # These import both stores, which would double the CPU time of saving a small backup.
-if TYPE_CHECKING:
-    from kvd.features.backup.archive.replay import Progress, Restored
-    from kvd.features.backup.restore.load import LoadedBackup
+lazy from kvd.features.backup.archive.replay import Progress, Restored, restore
+lazy from kvd.features.backup.restore.load import LoadedBackup, load_backup
 
 CATCH_UP_SECONDS: Final = 15
 """How long ``verify`` waits for the backup archive to catch up with the cluster."""
@@ -275,8 +274,6 @@ def _compare_with_cluster(context: Context, store: RetryingStore) -> None:
 def _restore(
     context: Context, store: RetryingStore, target: RecoveryTarget, timeline: str = ""
 ) -> Restored:
-    from kvd.features.backup.archive.replay import restore  # noqa: PLC0415 -- slow
-
     with progress_bar(context, timeline or "replaying", None) as progress:
         replay = partial(restore, store, target, timeline, progress)
         return store.confirm_corruption(replay)
@@ -302,8 +299,6 @@ def source_from_flags(context: Context, location: str) -> Source:
 
 def load(context: Context, source: Source) -> LoadedBackup:
     """Run :func:`load_backup` with a progress bar, and print its warnings."""
-    from kvd.features.backup.restore.load import load_backup  # noqa: PLC0415 -- slow
-
     with progress_bar(context, "loading", None) as progress:
         is_shown = context.streams.err.isatty()
         backup = load_backup(source, progress if is_shown else _log_progress(context))

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from kvd.base.process.key_files import FILE_BYTES_MAX, read_key_file
 from kvd.cli.kvctl.errors import CommandError, RetryNotices
 from kvd.net.pem import Block, PemError, certificate_blocks, private_key_block
+lazy from kvd.net.tls.trust import fetch_trusted_leaf
 
 
 class TlsFiles(NamedTuple):
@@ -103,8 +104,6 @@ class TlsFiles(NamedTuple):
         try:
             return context.wrap_socket(dial(), server_hostname=host)
         except ssl.SSLCertVerificationError:
-            from kvd.net.tls.trust import fetch_trusted_leaf  # noqa: PLC0415 -- slow
-
             with dial() as plain, open(self.ca or os.devnull, "rb") as file:
                 leaf = fetch_trusted_leaf(plain, host, file.read() if self.ca else None)
             if leaf is None:

@@ -15,6 +15,8 @@ from kvd.health.findings import Finding, finding_factories_for_topic
 from kvd.health.host_names import check_addresses, host_of, is_address_of_kind
 from kvd.health.member import Member
 from kvd.health.quorum import check_voter_count
+lazy from kvd.server.options.load import load
+lazy from kvd.server.options.machine import Machine
 
 if TYPE_CHECKING:
     from kvd.config import Config
@@ -31,9 +33,6 @@ def check_configuration(path: str) -> Generator[Finding, None, Config | None]:
     The findings include the errors that a member would report at startup, and likely
     mistakes that it would accept.
     """
-    from kvd.server.options.load import load  # noqa: PLC0415 -- lazy import
-    from kvd.server.options.machine import Machine  # noqa: PLC0415 -- lazy import
-
     # The member does not run under kvctl's memory limit.
     machine = Machine(memory_limit_bytes=0)
     try:

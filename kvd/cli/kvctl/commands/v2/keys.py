@@ -26,6 +26,8 @@ from kvd.cli.kvctl.errors import (
 )
 from kvd.errors import ErrorCode
 from kvd.net.retry_rules import Verdict
+lazy from kvd.cli.kvctl.apis.other_api import missing_key_hint
+lazy from kvd.cli.kvctl.tree import print_tree
 
 _LOCAL_HINT: Final = "--local reads a member's copy without a quorum, but may be stale"
 
@@ -79,8 +81,6 @@ def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
     except CommandError as failure:
         error = failure.__cause__
         if isinstance(error, KeysApiError) and error.code == ErrorCode.KEY_NOT_FOUND:
-            from kvd.cli.kvctl.apis.other_api import missing_key_hint  # noqa: PLC0415 -- lazy import
-
             failure.hint = missing_key_hint(context, context.cluster, key)
         raise
 
@@ -99,8 +99,6 @@ def ls(context: Context) -> None:
         raise CommandError(f"a tree has no {context.output} form; use --recursive")
     response = _read_key(context, key, recursive=is_tree or context.is_set("recursive"))
     if is_tree:
-        from kvd.cli.kvctl.tree import print_tree  # noqa: PLC0415 -- lazy import
-
         print_tree(context, response.node)
     elif context.output != "simple":
         print_response(context, response)
