@@ -1,7 +1,5 @@
 """Helpers for waiting on Deferreds that may be canceled."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from typing import Any, cast
