@@ -19,10 +19,10 @@ HOME=$cache micromamba create --quiet --yes --no-pyc --always-copy \
 	--prefix "$directory" --relocate-prefix "$2" --override-channels --channel conda-forge \
 	"python=$(cat "$(dirname "$0")/../.python-version")"
 
-# kvd needs none of these packages, or gets them from Debian.
+# Debian provides the CA certificates and libgcc, and kvd does not need the others.
 HOME=$cache micromamba remove --quiet --yes --force --prefix "$directory" \
 	_openmp_mutex ca-certificates "$(cd "$directory/conda-meta" && echo ld_impl_* | cut -d- -f1,2)" \
-	libgcc libgomp libsqlite tk tzdata
+	libgcc libgomp tk tzdata
 ln -s /etc/ssl/certs/ca-certificates.crt "$directory/ssl/cert.pem"
 rm -rf "$directory/ssl/certs"
 ln -s /etc/ssl/certs "$directory/ssl/certs"

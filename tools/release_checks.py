@@ -108,7 +108,7 @@ KUBERNETES = (
     *("tests/long/kubernetes/*", "tests/long/s3/seaweedfs.py", "deploy/alerts.yml"),
     *("deploy/Dockerfile", ".dockerignore", "deploy/helm/*", "!*/Chart.yaml"),
     *("kvd/bootstrap/*", "kvd/features/autopilot/*", "kvd/features/metrics_port.py"),
-    "kvd/frontend/admin/status.py",
+    *("kvd/frontend/admin/status.py", "tools/install_python.sh", ".python-version"),
 )
 
 # CI runs make test-all, so it is not repeated here.
@@ -214,7 +214,7 @@ CHECKS = (
         resources=(),
     ),
     Check("newest-deps", (*ONCE, "kvd/base/twisted_compat.py", "kvd/net/tls/*")),
-    Check("pythons", (*ONCE, "tests/long/pythons.py"), "ONLY=newest"),
+    Check("pythons", (*ONCE, "tests/long/pythons.py")),
     # The source archive contains every file.
     Check("release", EVERYTHING, resources=(PACKAGES,)),
     Check(

@@ -31,10 +31,7 @@ USER_SETTINGS = {
 }
 
 
-# The IDs let ONLY=newest select a version.
-@pytest.mark.parametrize(
-    "version", SUPPORTED, ids=[*SUPPORTED[:-1], f"{SUPPORTED[-1]}-newest"]
-)
+@pytest.mark.parametrize("version", SUPPORTED)
 def test_make_test_passes_while_make_run_is_running(version, tmp_path, monkeypatch):
     monkeypatch.delenv("MAKEFLAGS", raising=False)
     monkeypatch.setenv("PYTHON", find_python(version, tmp_path))

@@ -10,6 +10,7 @@ import pytest
 from tests.long.fresh.debian import (
     INSTALL_SECONDS,
     PACKAGES,
+    PYTHON_PREFIX,
     RELEASES,
     FreshInstallReader,
     chroot,
@@ -23,7 +24,10 @@ from tests.support import polling
 def root(request, tmp_path_factory) -> Path:
     """A Debian root with ``PACKAGES``, which the tests of one release share."""
     directory = tmp_path_factory.mktemp(request.param)
-    return clean_debian(request.param, PACKAGES, directory)
+    root = clean_debian(request.param, PACKAGES, directory)
+    # As in the base of the image, python3 is the version that kvd needs.
+    (root / "usr/local/bin/python3").symlink_to(f"{PYTHON_PREFIX}/bin/python3")
+    return root
 
 
 @pytest.fixture

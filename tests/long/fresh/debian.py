@@ -107,8 +107,8 @@ def clean_debian(release: str, packages: str, root: Path) -> Path:
     run("debootstrap", "--variant=minbase", f"--include={packages}", release, root)
     shutil.copy(f"/{AUTHORITIES}", root / AUTHORITIES)
     run("bash", ROOT / "tools/install_python.sh", root, PYTHON_PREFIX)
-    for name in ("python3", f"python{SUPPORTED[0]}"):
-        (root / "usr/local/bin" / name).symlink_to(f"{PYTHON_PREFIX}/bin/{name}")
+    name = f"python{SUPPORTED[0]}"  # uv does not install a python3 either
+    (root / "usr/local/bin" / name).symlink_to(f"{PYTHON_PREFIX}/bin/{name}")
     shutil.copy(shutil.which("micromamba"), root / "usr/local/bin")
     # Debian's installer creates /etc/hosts, but debootstrap does not.
     (root / "etc/hosts").write_text("127.0.0.1 localhost\n", encoding="utf-8")
