@@ -9,6 +9,7 @@ blocking and asyncio clients send their requests through the same Twisted client
 
 import csv
 import inspect
+import re
 import warnings
 from collections import Counter
 from pathlib import Path
@@ -101,7 +102,7 @@ def public_operations():
         for name, method in inspect.getmembers(kind, inspect.isfunction):
             returned = str(method.__annotations__.get("return"))
             is_public = name[0] != "_" and ":meta private:" not in str(method.__doc__)
-            if is_public and returned.startswith(("Deferred", "AsyncIterator")):
+            if is_public and re.match(r"[\w.]*\b(Deferred|AsyncIterator)\b", returned):
                 yield name
 
 
