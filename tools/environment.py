@@ -36,7 +36,7 @@ NEVER_IMPORTED = (
 # An interpreter built with profile-guided optimization uses about a sixth less CPU.
 # Distributions build theirs that way; other builds need --enable-optimizations.
 PROBE = """
-import json, sys, sysconfig
+import json, os, sys, sysconfig
 try:
     import ensurepip, venv
 except ImportError:
@@ -45,7 +45,8 @@ else:
     complete = True
 options = sysconfig.get_config_var("CONFIG_ARGS") or ""
 print(json.dumps({
-    "path": sys.executable,
+    # A link may be in a home directory, which a member cannot read after twistd --uid.
+    "path": os.path.realpath(sys.executable),
     "version": sys.version_info[:2],
     "complete": complete,
     "optimized": "--enable-optimizations" in options or sys.prefix == "/usr",

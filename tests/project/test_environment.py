@@ -59,6 +59,12 @@ def test_explicitly_named_interpreter_is_used(installed):
     assert environment.choose_interpreter(wanted) == wanted
 
 
+def test_links_to_the_interpreter_are_resolved(tmp_path):
+    (tmp_path / "python").symlink_to(sys.executable)
+    chosen = environment.choose_interpreter(str(tmp_path / "python"))
+    assert chosen == os.path.realpath(sys.executable)
+
+
 def test_error_names_the_missing_venv_package(installed):
     interpreter(installed, "first", "3.16", complete=False)
     with pytest.raises(
