@@ -10,6 +10,8 @@ from tests.simulator.scenarios.seeds_helpers import ENOUGH_TO_COUNT
 from tests.simulator.simulation import Report, plan_of
 
 SEEDS = int(os.environ.get("TEST_SIMULATION_SEEDS", ENOUGH_TO_COUNT))
+# The other thread belongs to pytest-xdist, and the forked simulations never use it.
+pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 
 
 @pytest.mark.slow
