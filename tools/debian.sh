@@ -17,7 +17,7 @@ bash tools/install_python.sh "$root" /opt/kvd/python
 interpreter=python$(cat .python-version)
 # Leave out other programs, and what only a build needs.
 find "$opt/python/bin" ! -type d ! -name "$interpreter" -delete
-rm -r "$opt"/python/{include,share,lib/{*.a,lib{python,sqlite}*,pkgconfig,"$interpreter"/{ensurepip,site-packages}}}
+rm -r "$opt"/python/{include,share,lib/{*.a,libsqlite*,cmake,terminfo,pkgconfig,"$interpreter"/{ensurepip,site-packages}}}
 export PYTHONDONTWRITEBYTECODE=1
 "$opt/python/bin/$interpreter" -m venv --without-pip --without-scm-ignore-files "$opt"
 ln -sf "../python/bin/$interpreter" "$opt/bin/$interpreter"
