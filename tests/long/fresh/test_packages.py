@@ -34,7 +34,7 @@ def _release_files(root):
     shutil.copytree(built, root / "release")
     script = (
         "cd /release && sha256sum --quiet -c SHA256SUMS && "
-        "install -D -t /root/kvd/dist kvd_*.deb"
+        "install -D -t ~root/kvd/dist kvd_*.deb"
     )
     run("chroot", root, "sh", "-c", script)
 

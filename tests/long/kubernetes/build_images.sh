@@ -1,6 +1,7 @@
 #!/bin/bash
 # Builds deploy/Dockerfile and a pause image into build/kubernetes, without a registry.
-# The bases stand in for those of Docker Hub. They and all unchanged layers are reused. IMAGE_NATIVE=yes compiles kvd.
+# The bases stand in for those of Docker Hub. They and all unchanged layers are reused.
+# IMAGE_NATIVE=yes compiles kvd.
 set -euo pipefail
 
 for program in buildah mmdebstrap; do
