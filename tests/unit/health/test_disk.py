@@ -11,24 +11,10 @@ from kvd.health.disk import (
     check_data_dir,
     check_fsync_latency,
     check_members_disks,
-    file_system_type,
     measure_fsync_latency,
 )
 from kvd.health.findings import Level
 from tests.unit.cli.kvctl.observations import healthy_observation
-
-MOUNTS = """\
-/dev/sda1 / ext4 rw 0 0
-tmpfs /run tmpfs rw 0 0
-proc /proc proc rw 0 0
-/dev/sdb1 /srv/my\\040data xfs rw 0 0
-server:/x /srv/net nfs4 rw 0 0
-tmpfs /mnt/données tmpfs rw 0 0
-tmpfs /mnt/a\\134n\udcff tmpfs rw 0 0
-bad
-tmpfs /srv/twice tmpfs rw 0 0
-/dev/sdc1 /srv/twice ext4 rw 0 0
-"""
 
 
 class SteppingClock:
@@ -91,36 +77,19 @@ def test_fsync_latency_is_rated_by_the_slowest_sample_if_there_are_few_samples()
 
 
 @pytest.mark.parametrize(
-    ("directory", "kind"),
+    ("kind", "free", "levels"),
     [
-        ("/var/lib", "ext4"),
-        ("/run", "tmpfs"),
-        ("/run/kvd", "tmpfs"),
-        ("/runner", "ext4"),
-        ("/srv/my data/kvd", "xfs"),
-        ("/srv/twice/x", "ext4"),
-        ("/mnt/données/kvd", "tmpfs"),
-        ("/mnt/a\\n\udcff", "tmpfs"),
-    ],
-)
-def test_file_system_type_is_found_from_the_mount_table(directory, kind):
-    assert file_system_type(directory, MOUNTS) == kind
-    assert file_system_type(directory, "") == ""
-
-
-@pytest.mark.parametrize(
-    ("directory", "free", "levels"),
-    [
-        ("/var/lib/kvd", 1 << 40, []),
-        ("/run/kvd", 1 << 40, [Level.PROBLEM]),
-        ("/srv/net/kvd", 1 << 40, [Level.WARNING]),
-        ("/var/lib/kvd", 1 << 20, [Level.WARNING]),
+        ("ext4", 1 << 40, []),
+        ("", 1 << 40, []),
+        ("tmpfs", 1 << 40, [Level.PROBLEM]),
+        ("nfs4", 1 << 40, [Level.WARNING]),
+        ("ext4", 1 << 20, [Level.WARNING]),
     ],
 )
 def test_data_directory_on_tmpfs_is_an_error_and_on_nfs_or_low_space_a_warning(
-    directory, free, levels
+    kind, free, levels
 ):
-    assert [item.level for item in check_data_dir(directory, MOUNTS, free)] == levels
+    assert [item.level for item in check_data_dir("/srv/kvd", kind, free)] == levels
 
 
 def fsyncs(*counts):

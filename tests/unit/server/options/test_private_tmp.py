@@ -19,7 +19,7 @@ MOUNTS = """\
 def run_under(tmp_path, monkeypatch):
     def run_under(unit, main_pid=1):
         (tmp_path / "mountinfo").write_text(MOUNTS.format(unit=unit))
-        monkeypatch.setattr(machine, "_MOUNTS", str(tmp_path / "mountinfo"))
+        monkeypatch.setattr(machine, "MOUNTINFO", str(tmp_path / "mountinfo"))
         monkeypatch.setenv("SYSTEMD_EXEC_PID", str(main_pid))
 
     return run_under

@@ -23,8 +23,8 @@ def mounts(tmp_path, monkeypatch):
     Pretend that the temporary directory is on a disk (Debian 13 uses tmpfs for /tmp).
     """
     file = tmp_path / "mounts"
-    file.write_text("/dev/sda1 / ext4 rw 0 0\n")
-    monkeypatch.setattr(command, "MOUNTS", str(file))
+    file.write_text("1 1 8:1 / / rw - ext4 /dev/sda1 rw\n")
+    monkeypatch.setattr(command, "MOUNTINFO", str(file))
     return file
 
 
@@ -79,7 +79,7 @@ def test_check_reports_no_certificate_problem_for_an_unreachable_https_member():
 def test_check_inspects_the_parent_file_system_if_the_data_dir_is_missing(
     tmp_path, mounts
 ):
-    mounts.write_text(f"/dev/sda1 / ext4 rw 0 0\nnone {tmp_path} tmpfs rw 0 0\n")
+    mounts.write_text(f"{mounts.read_text()}2 1 0:2 / {tmp_path} rw - tmpfs none rw\n")
     file = tmp_path / "kvd.yml"
     file.write_text(f"data-dir: {tmp_path}/not/there/yet\n")
     _, findings = run_check(*UNREACHABLE, "check", "--config", str(file))
