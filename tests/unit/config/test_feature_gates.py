@@ -26,3 +26,9 @@ def test_feature_gate_overrides_the_older_option_for_the_same_feature():
     assert not Config(
         experimental_enable_lease_checkpoint=True, feature_gates=off
     ).lease_checkpoints
+
+
+def test_gate_for_the_defragmentation_of_etcd_is_accepted():
+    assert FeatureGates().parse("NonBlockingDefrag=true") == (
+        ("NonBlockingDefrag", True),
+    )
