@@ -123,6 +123,12 @@ def test_page_of_the_site_is_served_under_a_name_that_the_member_does_not_know()
     assert site.startswith(b"HTTP/1.1 200 ")
 
 
+def test_node_is_not_taken_for_a_page_although_the_site_capitalizes_its_headers():
+    headers = "connection: close\r\naccept-language: *\r\naccept-encoding: gzip\r\n"
+    own, site = MountedMember().request_both("GET", "/new?size=x", headers)
+    assert own.split()[1] == site.split()[1] == b"400"  # A page gets status 403.
+
+
 def test_malformed_request_gets_the_same_error_as_on_the_client_port():
     own, site = MountedMember().request_both("GET", "/v2/keys/%zz")
     (own_head, own_body), (head, body) = (
