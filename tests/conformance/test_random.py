@@ -45,22 +45,29 @@ conditions = optional(
     ("prevValue", st.sampled_from(["1", "2", "%C3%A9", "%FF"])),
     ("prevIndex", st.one_of(st.just("0"), indexes)),
 )
+
+
+def loses_no_value(step: str) -> bool:
+    """Return False for the writes of a directory that kvd rejects on purpose."""
+    # etcd discards the value of a directory, and erases that of a key in an update.
+    return "dir=true" not in step or (" value=&" in step and "prev" not in step)
+
+
 writes = st.builds(
     "PUT ${}?{} value={}&{}".format,
     paths,
     conditions,
     values,
     optional(("dir", either), ("ttl", times), ("noValueOnSuccess", true)),
-).filter(
-    # If this update of a directory hits a key, only etcd erases its value.
-    lambda step: not all(field in step for field in ("prev", "dir=true", " value=&"))
-)
+).filter(loses_no_value)
 plain_writes = st.builds("PUT ${} value={}".format, paths, values)
 directories = st.builds("PUT ${} dir=true".format, paths)
 refreshes = st.builds(
     "PUT ${}?{} refresh=true&ttl={}".format, paths, conditions, st.just("100")
 )
-posts = st.builds("POST ${} value={}&{}".format, paths, values, optional(("dir", true)))
+posts = st.builds(
+    "POST ${} value={}&{}".format, paths, values, optional(("dir", true))
+).filter(loses_no_value)
 deletes = st.builds(
     "DELETE ${}?{}&{}".format,
     paths,

@@ -42,6 +42,21 @@ def form_fields(request: Request) -> dict[bytes, bytes]:
     return fields
 
 
+def body_field_names(request: Request) -> list[bytes]:
+    """
+    Return the names in a request's form body in order, including repeated ones.
+
+    Call this only after :func:`form_fields` has accepted the request.
+    """
+    if request.form_names is not None:
+        return request.form_names
+    return [
+        strings.unescape_query(field.partition(b"=")[0])
+        for field in request.body.split(b"&")
+        if field
+    ]
+
+
 def parse_query_into(fields: dict[bytes, bytes], query: str) -> str:
     """Parse a query string into ``fields``, like :func:`parse_form_into`."""
     return parse_form_into(fields, query.encode("utf-8", "surrogateescape"))
