@@ -15,6 +15,7 @@ from kvd.client.v3.errors import (
     NoSpace,
     PermissionDenied,
 )
+from kvd.client.v3.history import History, PastChange
 from kvd.client.v3.lease import Lease
 from kvd.client.v3.messages import (
     Compare,
@@ -44,12 +45,14 @@ __all__ = [
     "TxnResult",
     "Event",
     "Get",
+    "History",
     "Interval",
     "KeyValue",
     "Lease",
     "LeaseNotFound",
     "Listing",
     "NoSpace",
+    "PastChange",
     "PermissionDenied",
     "Put",
     "Relisted",

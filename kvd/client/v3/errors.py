@@ -44,6 +44,7 @@ class AuthenticationFailed(RequestRejected):
 
 _ERROR_CLASSES: Final[dict[ErrorKind | None, type[RequestRejected]]] = {
     ErrorKind.COMPACTED: Compacted,
+    ErrorKind.UNKNOWN_TIME: Compacted,
     ErrorKind.LEASE_NOT_FOUND: LeaseNotFound,
     ErrorKind.PERMISSION_DENIED: PermissionDenied,
     ErrorKind.NO_SPACE: NoSpace,
