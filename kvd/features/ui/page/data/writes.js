@@ -21,6 +21,14 @@ import { prefixRange, rangeFields } from "./v3.js";
  * @property {string} [parent] After a deletion, the nearest remaining directory.
  */
 
+/** What a form says if editing has timed out. */
+export const EDITING_ENDED =
+  "Editing is disabled again. " +
+  "Enable it in the top bar to continue; your draft is kept.";
+
+/** What a form says if the outcome of its write is unknown. */
+export const OUTCOME_UNKNOWN = "The change may or may not have been applied.";
+
 // No data arrives while a value is uploaded, which can take long on a slow link.
 const CONTEXT = { silenceMs: 60_000 };
 const FORM = { "Content-Type": "application/x-www-form-urlencoded" };

@@ -2,7 +2,12 @@
 
 import { contentsSource } from "../../data/keys.js";
 import { useQuery } from "../../data/query.js";
-import { deleteEntry, useWrite } from "../../data/writes.js";
+import {
+  deleteEntry,
+  EDITING_ENDED,
+  OUTCOME_UNKNOWN,
+  useWrite,
+} from "../../data/writes.js";
 import { format } from "../../lib/format.js";
 import { typeableName } from "../../lib/names.js";
 import { link, nameOf, navigate } from "../../lib/paths.js";
@@ -10,7 +15,6 @@ import { html, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
 import { Name } from "../../widgets/name.js";
 import { ManualRefresh } from "../../widgets/status.js";
-import { EDITING_ENDED, OUTCOME_UNKNOWN } from "./editor.js";
 import { describeContents } from "./entries.js";
 
 const isV2Directory = ({ root, kind }) => root === "v2" && kind === "directory";

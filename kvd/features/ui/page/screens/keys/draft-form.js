@@ -1,0 +1,109 @@
+// The form in which a draft is typed.
+
+import { readBinaryFile } from "../../lib/bytes.js";
+import { format } from "../../lib/format.js";
+import { formatJson, parsesAsJson } from "../../lib/lines.js";
+import { html, useLayoutEffect, useMemo, useRef } from "../../lib/preact.js";
+import { Button } from "../../widgets/controls.js";
+import { Name } from "../../widgets/name.js";
+import { needsFile } from "./draft.js";
+
+const PathField = ({ draft, update }) => html`
+  <label>
+    Path
+    <input
+      class="input mono"
+      value=${draft.path}
+      spellcheck=${false}
+      onInput=${(event) => update({ path: event.target.value, isUnconfirmed: false })}
+    />
+  </label>`;
+
+const TextField = ({ draft, update }) => html`
+  <textarea
+    class="input mono"
+    aria-label="Value"
+    value=${draft.text}
+    spellcheck=${false}
+    onInput=${(event) => update({ text: event.target.value, file: undefined })}
+  />`;
+
+function FormatButton({ draft: { text }, update }) {
+  const isValid = useMemo(() => parsesAsJson(text), [text]);
+  return html`
+    <${Button}
+      disabled=${!isValid}
+      title=${isValid ? "Changes only white space." : "The text is not valid JSON."}
+      onClick=${() => update({ text: formatJson(text) })}
+    >
+      Format JSON
+    <//>`;
+}
+
+/** The size and the origin of a value that comes from a file. */
+export const FileSummary = ({ name, binary }) => html`
+  <p>New value: ${format.bytes(binary.length)} from <${Name} text=${name} />.</p>`;
+
+function FileField({ draft, update }) {
+  const onChange = async (event) => {
+    const [file] = event.target.files;
+    update({ file: undefined });
+    if (file) update({ file: { name: file.name, binary: await readBinaryFile(file) } });
+  };
+  return html`
+    ${draft.file && html`<${FileSummary} ...${draft.file} />`}
+    <label>
+      ${draft.file ? "Another" : "New"} value, from a file
+      <input type="file" required=${!draft.file} onChange=${onChange} />
+    </label>`;
+}
+
+function TtlField({ draft, update }) {
+  const expires = Boolean(draft.base?.lease || draft.base?.countdown);
+  return html`
+    <label class="lives">
+      TTL
+      <input
+        class="input"
+        inputmode="numeric"
+        pattern="[0-9]*"
+        value=${draft.ttl}
+        placeholder=${expires ? "unchanged" : "none"}
+        onInput=${(event) => update({ ttl: event.target.value })}
+      />
+      seconds${expires && " (0 removes the TTL)"}
+    </label>`;
+}
+
+/**
+ * The fields of a draft. A `notice` replaces only the buttons, because it can appear
+ * while the user types, and keys that are pressed outside a field are shortcuts.
+ */
+export function DraftForm({ draft, update, problem, notice, onReview, onCancel }) {
+  const form = useRef(null);
+  useLayoutEffect(() => {
+    const isTyping = document.activeElement.matches("input, textarea");
+    if (!isTyping) form.current.elements[0].focus();
+  }, [Boolean(notice)]);
+  const submit = (event) => {
+    event.preventDefault();
+    if (!notice) onReview();
+  };
+  const hasText = !draft.isDirectory && !needsFile(draft);
+  const valueField = html`
+    <${hasText ? TextField : FileField} draft=${draft} update=${update} />`;
+  const actions = html`
+    <p class="problem" role="alert">${problem}</p>
+    <p class="tools">
+      <button class="button" disabled=${needsFile(draft) && !draft.file}>Review</button>
+      ${hasText && html`<${FormatButton} draft=${draft} update=${update} />`}
+      <${Button} onClick=${onCancel}>Cancel<//>
+    </p>`;
+  return html`
+    <form class="edit" ref=${form} onSubmit=${submit}>
+      ${!draft.base && html`<${PathField} draft=${draft} update=${update} />`}
+      ${!draft.isDirectory && valueField}
+      <${TtlField} draft=${draft} update=${update} />
+      ${notice ?? actions}
+    </form>`;
+}
