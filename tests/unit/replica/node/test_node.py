@@ -1336,6 +1336,19 @@ def test_leadership_transfer_elects_the_target():
     assert cluster.result(cluster.leader.node.leadership.transfer(99)) is False
 
 
+def test_end_of_downgrades_is_logged_after_an_upgrade_but_not_at_bootstrap(log_lines):
+    cluster = FakeCluster(1, founded_level=NEWEST - 1)
+    (member,) = cluster.all()
+    member.feature_level_max = NEWEST - 1
+    cluster.start().run(1)
+    assert not any("downgraded" in line for line in log_lines)
+    member.stop()
+    member.feature_level_max = NEWEST
+    cluster.start().run(1)
+    (line,) = [line for line in log_lines if "downgraded" in line]
+    assert f"now at feature level {NEWEST};" in line
+
+
 @pytest.mark.parametrize("level", [BOUND_PROPOSALS - 1, NEWEST])
 def test_write_forwarded_during_a_leadership_transfer_is_applied_once(level):
     cluster = FakeCluster(3, founded_level=level)
