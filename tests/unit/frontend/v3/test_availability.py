@@ -11,7 +11,12 @@ from kvd.store.mvcc.rpc_errors import (
     NOT_SUPPORTED_FOR_LEARNER,
     RequestRejected,
 )
-from kvd.store.protobuf.messages import METHODS, PutRequest, RangeRequest
+from kvd.store.protobuf.messages import (
+    METHODS,
+    ListChangesRequest,
+    PutRequest,
+    RangeRequest,
+)
 from tests.support.garbage import classes_in_cycles
 from tests.unit.frontend.v3.harness import ServiceHarness
 from tests.unit.frontend.v3.outlet import Outlet
@@ -222,11 +227,12 @@ def test_learner_serves_only_status_and_snapshot(guarded, path):
     assert rejected.value.rejection == NOT_SUPPORTED_FOR_LEARNER
 
 
-def test_learner_serves_serializable_ranges(guarded):
+@pytest.mark.parametrize("kind", [RangeRequest, ListChangesRequest])
+def test_learner_serves_serializable_reads(guarded, kind):
     restricted = guarded.availability.wrap_rpcs({UNARY: echo_path_rpc(UNARY)})[UNARY]
     guarded.is_learner = True
-    assert call(restricted, RangeRequest(serializable=True)) == UNARY.encode()
-    for other in (RangeRequest(), PutRequest()):
+    assert call(restricted, kind(serializable=True)) == UNARY.encode()
+    for other in (kind(), PutRequest()):
         with pytest.raises(RequestRejected):
             call(restricted, other)
 

@@ -16,18 +16,17 @@ from tests.fuzzer.runner import Run
 KEY = {"prefix": "a", "size": 0, "unique": False}
 LARGE = {"prefix": "a", "size": 20_000, "unique": False}
 CALLS = {
-    "put": ("KV/Put", [["key", 1, KEY], ["value", 1, LARGE]]),
-    "range": ("KV/Range", [["key", 1, KEY]]),
-    "watch": ("Watch/Watch", [["create_request", 1, [["key", 1, LARGE]]]]),
-    "keep-alive": ("Lease/LeaseKeepAlive", [["ID", 1, 1]]),
-    "snapshot": ("Maintenance/Snapshot", []),
+    "put": ("etcdserverpb.KV/Put", [["key", 1, KEY], ["value", 1, LARGE]]),
+    "range": ("etcdserverpb.KV/Range", [["key", 1, KEY]]),
+    "watch": ("etcdserverpb.Watch/Watch", [["create_request", 1, [["key", 1, LARGE]]]]),
+    "keep-alive": ("etcdserverpb.Lease/LeaseKeepAlive", [["ID", 1, 1]]),
+    "snapshot": ("etcdserverpb.Maintenance/Snapshot", []),
+    "changes": ("kvdpb.History/ListChanges", [["key", 1, KEY], ["limit", 1, 1000]]),
 }
 V2 = {"api": "v2", "path": "", "key": KEY, "value": 20_000, "filler": "x"}
 REQUESTS = (
     {
-        f"{api} {name}": request_step(
-            "v3", api=api, method=f"/etcdserverpb.{path}", message=message
-        )
+        f"{api} {name}": request_step("v3", api=api, method=f"/{path}", message=message)
         for api in ("grpc", "gateway")
         for name, (path, message) in CALLS.items()
     }
