@@ -39,7 +39,7 @@ def test_make_test_passes_while_make_run_is_running(version, tmp_path, monkeypat
     monkeypatch.chdir(tmp_path / "kvd")
     subprocess.check_call(["make", ".venv/test.stamp"], env=download_environment())
     member = BackgroundProcess.start(
-        Line("make run"), tmp_path / "kvd", os.environ, tmp_path / "log"
+        Line("make run COMPILE=no"), tmp_path / "kvd", os.environ, tmp_path / "log"
     )
     try:
         member.wait_for_output("ready to serve client requests")

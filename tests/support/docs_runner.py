@@ -148,8 +148,8 @@ class DocsRunner:
     def start(self, command: str, **environment: str) -> BackgroundProcess:
         """Start a member in the background."""
         if command == "make run":
-            # The test directory is not a checkout, so skip the installation.
-            command += " -o .venv/server.stamp"
+            # The test directory is not a checkout, so install and compile nothing.
+            command += " -o .venv/server.stamp COMPILE=no"
         line = self._remap_line(Line(command))
         words = shlex.split(line.command.replace("\\\n", ""))
         # In parallel runs, fork members to start them faster, as servers.py does.
