@@ -314,13 +314,11 @@ def test_release_artifacts_can_be_installed(newcomer):
     """Installs both wheels, the source archive and the Debian package."""
     reader = newcomer("root")
     reader.type([Line("cd /release")])
-    pip = (
-        "python3 -m venv --clear /opt/kvd && /opt/kvd/bin/pip install -q --find-links ."
-    )
+    pip = "python3 -m venv --clear /opt/kvd && /opt/kvd/bin/pip install -q"
     for command, compiled in (
-        (f"{pip} txkvd", True),
+        (f"{pip} ./txkvd-*manylinux*.whl", True),
         (f"{pip} ./txkvd-*-none-any.whl", False),
-        (f"{pip} --no-binary txkvd txkvd", False),
+        (f"{pip} ./txkvd-*.tar.gz", False),
         ("rm -rf /opt/kvd; apt-get install -y ./kvd_*.deb", True),
     ):
         reader.type([Line(command, "...\n")])
