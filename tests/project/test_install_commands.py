@@ -7,7 +7,7 @@ import pytest
 from tests.support.pages import ROOT
 
 BY_NAME = re.compile(
-    r"\b(?:pipx?|uv tool|uv pip|uv)\s+(?:install|add|run)\b[^\n|;&]*?"
+    r"\b(?:pipx?|uv tool|uv pip|uv)\s+(?:install|add|run)\b[^\n|;&`]*?"
     r"""[\s'"](?:tx)?kvd(?![\w./-])"""
 )
 SEARCHED = ("*.rst", "docs/**/*.rst", "newsfragments/*", "tools/*.*", "kvd/**/*.py")
