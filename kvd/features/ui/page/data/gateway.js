@@ -13,7 +13,7 @@ const WATCH_BYTES_MAX = 128 << 10;
 // The keys are gRPC status codes.
 const ERROR_CODES = { 7: "forbidden", 11: "compacted", 16: "unauthenticated" };
 const LOGIN_NEEDS_QUORUM =
-  "The cluster has no leader, and needs one to grant access to v3 keys.";
+  "This member has no leader, and needs one to grant access to v3 keys.";
 
 // Concurrent requests share one login, because checking a password is expensive.
 const pendingLogins = new Map();

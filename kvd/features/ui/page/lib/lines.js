@@ -143,7 +143,8 @@ function alignLines(before, after) {
   return [...diff, ...before.slice(i).map(removed), ...after.slice(j).map(added)];
 }
 
-function compareLines(before, after) {
+/** Compare two arrays of lines. The result is like that of `diffValues`. */
+export function compareLines(before, after) {
   const shorter = Math.min(before.length, after.length);
   let head = 0;
   while (head < shorter && before[head] === after[head]) head += 1;

@@ -46,7 +46,7 @@ export function useScrollRestoration(hash) {
   }, [hash]);
 }
 
-/** Focus a `region`, by default the screen's content, or its `autofocus` field. */
+/** Focus a `region`, by default the screen's content, or its `autofocus` element. */
 export function focusContent(region) {
   const container = region?.isConnected
     ? region
@@ -60,7 +60,7 @@ export function focusContent(region) {
 export function useKeptFocus() {
   const last = useRef(null);
   useEventListener(window, "focusin", ({ target }) => {
-    last.current = { target, region: target.closest?.("article, main, .bar") };
+    last.current = { target, region: target.closest?.("dialog, article, main, .bar") };
   });
   useLayoutEffect(() => {
     const observer = new MutationObserver(() => {

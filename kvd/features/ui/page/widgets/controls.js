@@ -29,6 +29,11 @@ export async function copyText(text) {
     field.value = text;
     (document.querySelector("dialog[open]") ?? document.body).append(field);
     field.select();
+    // A textarea would turn each CR into LF.
+    field.addEventListener("copy", (event) => {
+      event.clipboardData.setData("text/plain", text);
+      event.preventDefault();
+    });
     document.execCommand("copy");
     field.remove();
   }

@@ -17,7 +17,6 @@ import { Name } from "../../widgets/name.js";
 import { Sidebar } from "../../widgets/sidebar.js";
 import { Ttl } from "../../widgets/status.js";
 import { Facts } from "../../widgets/table.js";
-import { describeContents } from "./entries.js";
 
 /** When an Entry expires, given the result of `useExpiringEntry`. */
 export function Expiry({ entry, expiring }) {
@@ -41,7 +40,6 @@ function EntryFacts({ entry, expiring }) {
     ["Version", format.number(entry.version)],
     [expiring && expiring !== entry ? "Inherited TTL" : "TTL", ttl],
     ["Lease", lease && html`<span class="mono">${leaseId(lease)}</span>`],
-    ["Contents", describeContents(entry)],
     ["Size", format.bytes(entry.size)],
   ];
   return html`<${Facts} facts=${facts} />`;
@@ -53,7 +51,7 @@ function Consistency({ entry, member, onQuorumRead }) {
     return html`
       <p class="dim">
         Serializable (local) read from ${member}, as of ${since}.
-        The cluster has no quorum, so this may be stale.
+        This member has no quorum, so this may be stale.
       </p>`;
   }
   const index = `${INDEX_TERMS[entry.root]} ${format.number(entry.index)}`;

@@ -2,39 +2,60 @@
 
 import { readBinaryFile } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
+import { applyEdit } from "../../lib/line-ends.js";
 import { formatJson, parsesAsJson } from "../../lib/lines.js";
 import { html, useLayoutEffect, useMemo, useRef } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
 import { Name } from "../../widgets/name.js";
-import { needsFile } from "./draft.js";
+import { NameInput } from "../../widgets/name-input.js";
+import { addsDoubledSlash, needsFile } from "./draft.js";
 
-const PathField = ({ draft, update }) => html`
-  <label>
-    Path
-    <input
+function PathField({ draft, update, entry }) {
+  const onChange = (path) => update({ path, isUnconfirmed: false });
+  const slashChoice = html`
+    <label class="lives">
+      <input
+        type="checkbox"
+        checked=${Boolean(draft.keepsSlashes)}
+        onChange=${(event) => update({ keepsSlashes: event.target.checked })}
+      />
+      Keep the doubled slash
+    </label>`;
+  return html`
+    <label>
+      Path
+      <${NameInput} class="input mono" name=${draft.path} onChange=${onChange} />
+    </label>
+    ${addsDoubledSlash(draft, entry) && slashChoice}`;
+}
+
+/** Return the fields of a draft after an `edit` as for `applyEdit`. */
+const edited = ({ value, original }, edit) => ({
+  value: applyEdit(value, edit, original),
+  file: undefined,
+});
+
+function TextField({ draft, update }) {
+  const onInput = ({ target }) =>
+    update(edited(draft, { text: target.value, caret: target.selectionEnd }));
+  return html`
+    <textarea
       class="input mono"
-      value=${draft.path}
+      aria-label="Value"
+      value=${draft.value.text}
       spellcheck=${false}
-      onInput=${(event) => update({ path: event.target.value, isUnconfirmed: false })}
-    />
-  </label>`;
+      onInput=${onInput}
+    />`;
+}
 
-const TextField = ({ draft, update }) => html`
-  <textarea
-    class="input mono"
-    aria-label="Value"
-    value=${draft.text}
-    spellcheck=${false}
-    onInput=${(event) => update({ text: event.target.value, file: undefined })}
-  />`;
-
-function FormatButton({ draft: { text }, update }) {
+function FormatButton({ draft, update }) {
+  const { text } = draft.value;
   const isValid = useMemo(() => parsesAsJson(text), [text]);
   return html`
     <${Button}
       disabled=${!isValid}
       title=${isValid ? "Changes only white space." : "The text is not valid JSON."}
-      onClick=${() => update({ text: formatJson(text) })}
+      onClick=${() => update(edited(draft, { text: formatJson(text) }))}
     >
       Format JSON
     <//>`;
@@ -79,7 +100,8 @@ function TtlField({ draft, update }) {
  * The fields of a draft. A `notice` replaces only the buttons, because it can appear
  * while the user types, and keys that are pressed outside a field are shortcuts.
  */
-export function DraftForm({ draft, update, problem, notice, onReview, onCancel }) {
+export function DraftForm(props) {
+  const { draft, update, problem, notice, onReview, onCancel } = props;
   const form = useRef(null);
   useLayoutEffect(() => {
     const isTyping = document.activeElement.matches("input, textarea");
@@ -101,7 +123,7 @@ export function DraftForm({ draft, update, problem, notice, onReview, onCancel }
     </p>`;
   return html`
     <form class="edit" ref=${form} onSubmit=${submit}>
-      ${!draft.base && html`<${PathField} draft=${draft} update=${update} />`}
+      ${!draft.base && html`<${PathField} ...${props} />`}
       ${!draft.isDirectory && valueField}
       <${TtlField} draft=${draft} update=${update} />
       ${notice ?? actions}

@@ -18,7 +18,8 @@ const BREAKS_JSON = "The current value is valid JSON, but the new one is not.";
 function DraftChange({ draft }) {
   const { base, file } = draft;
   const after = useDraftValue(draft);
-  const breaksJson = !file && isJson(base?.text ?? "") && !parsesAsJson(draft.text);
+  const breaksJson =
+    !file && isJson(base?.text ?? "") && !parsesAsJson(draft.value?.text);
   return html`
     ${file && html`<${FileSummary} ...${file} />`}
     <${ExactDiff} before=${base} after=${after} />
@@ -49,7 +50,7 @@ export function Review({ root, draft, canEdit, isSaving, onSave, onBack }) {
       <b class="mono"><${Name} text=${draft.path} /></b>.
     </p>`;
   return html`
-    <div class="edit">
+    <div class="edit" tabindex="-1" autofocus>
       ${!draft.base && creation}
       ${!draft.isDirectory && html`<${DraftChange} draft=${draft} />`}
       ${setsTtl && html`<${DraftTtl} root=${root} draft=${draft} />`}

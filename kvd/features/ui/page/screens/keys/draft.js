@@ -3,7 +3,8 @@
 import { perUser, session, storeIndex } from "../../data/session.js";
 import { binaryOf, decodeValue } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
-import { cleanPath, INDEX_TERMS, withSlash } from "../../lib/paths.js";
+import { toEditable, toStored } from "../../lib/line-ends.js";
+import { cleanPath, INDEX_TERMS, isPrefix, withSlash } from "../../lib/paths.js";
 import { useMemo, useState } from "../../lib/preact.js";
 import { placeId } from "./tree-model.js";
 
@@ -13,12 +14,13 @@ import { placeId } from "./tree-model.js";
  * @typedef {object} Draft
  * @property {Entry | null} base The key that the edit started from. Null creates one.
  * @property {string} path
- * @property {string} [text] Missing if the value cannot be edited as text.
- * @property {string} [original] The text that the editor was opened with.
- * @property {{name: string, binary: string}} [file] The value instead of `text`.
+ * @property {EditableText} [value] Missing if the value cannot be edited as text.
+ * @property {EditableText} [original] The value that the editor was opened with.
+ * @property {{name: string, binary: string}} [file] The value instead of `value`.
  * @property {string} ttl Seconds as typed. Empty keeps the TTL.
  * @property {boolean} [isDirectory] Whether it creates a v2 directory.
  * @property {boolean} [isDuplicate] Whether it may only create a key, never replace it.
+ * @property {boolean} [keepsSlashes] Whether a doubled slash in `path` is intended.
  * @property {boolean} [isUnconfirmed] Whether an attempt to save it may have succeeded.
  * @property {number} [sentAfter] The store's index before that attempt.
  */
@@ -32,18 +34,25 @@ const TTL_SECONDS_MAX = 3_000_000_000;
 /** Return an Entry if it is a key, and otherwise null. */
 export const asBase = (entry) => (entry.kind === "key" ? entry : null);
 
+/** Return the fields of a Draft that starts with this text, which may be missing. */
+function startWith(text) {
+  const value = text === undefined ? undefined : toEditable(text);
+  return { value, original: value };
+}
+
 /** Return the Draft that edits a key's Entry, or creates a key at another Entry. */
 export function createDraft(entry) {
   const text = entry.kind === "key" ? entry.text : "";
-  const path = entry.kind === "directory" ? withSlash(entry.path) : entry.path;
-  return { base: asBase(entry), path, text, original: text, ttl: "" };
+  const needsSlash = entry.kind === "directory" && !isPrefix(entry.root, entry.path);
+  const path = needsSlash ? withSlash(entry.path) : entry.path;
+  return { base: asBase(entry), path, ...startWith(text), ttl: "" };
 }
 
 /** Return the fields of a Draft with exactly this value, which comes from `name`. */
 function copyOf({ binary }, name) {
   const { text } = decodeValue(binary);
   const file = text === undefined ? { name, binary } : undefined;
-  return { text, original: text, file };
+  return { ...startWith(text), file };
 }
 
 /** Make the editor of an Entry open with the value that a Change has written. */
@@ -89,19 +98,8 @@ export function useDraft(entry) {
   return { draft, update, discard: () => kept.delete(id), latest: () => kept.get(id) };
 }
 
-const withLineFeeds = (text) => text.replace(/\r\n?/g, "\n");
-
-/**
- * Return the text to store. A textarea turns CR and CRLF into LF. This undoes that if
- * the text is otherwise unchanged, or if all of its lines ended in CRLF.
- */
-function storedText({ original = "", text = "" }) {
-  if (withLineFeeds(text) === withLineFeeds(original)) return original;
-  const usesCrlf = original.includes("\r\n") && !/(?<!\r)\n|\r(?!\n)/.test(original);
-  return usesCrlf ? text.replace(/\r?\n/g, "\r\n") : text;
-}
-
-const storedBinary = (draft) => draft.file?.binary ?? binaryOf(storedText(draft));
+const storedBinary = ({ file, value }) =>
+  file?.binary ?? (value ? binaryOf(toStored(value)) : "");
 
 /** Return the argument of `saveKey` that saves a draft. */
 export const toWrite = (root, draft) => ({
@@ -123,18 +121,31 @@ export function normalize(root, draft) {
   return slash ? {} : { path: cleanPath(draft.path), isDirectory };
 }
 
+const countDoubledSlashes = (path) => path.match(/\/(?=\/)/g)?.length ?? 0;
+
+/**
+ * Return whether a draft's path has a doubled slash that the open Entry's lacks. That
+ * is usually a slash typed after the directory's own. Only v3 would store it.
+ */
+export const addsDoubledSlash = ({ path }, entry) =>
+  entry.root === "v3" && countDoubledSlashes(path) > countDoubledSlashes(entry.path);
+
 /** Return why a draft cannot be saved, if there is a reason. */
-export function findProblem({ path, ttl }, entry) {
+export function findProblem(draft, entry) {
+  const { path, ttl } = draft;
   const isOpenDirectory = entry.kind === "directory" && path === entry.path;
   if (path === "" || path.endsWith("/") || isOpenDirectory) {
     return "Add a name to the end of the path.";
+  }
+  if (addsDoubledSlash(draft, entry) && !draft.keepsSlashes) {
+    return "The path has two slashes in a row. Remove one, or choose to keep them.";
   }
   if (Number(ttl) <= TTL_SECONDS_MAX) return undefined;
   return `The TTL can be at most ${format.number(TTL_SECONDS_MAX)} seconds.`;
 }
 
 /** Return whether a draft's value cannot be edited as text. */
-export const needsFile = ({ text }) => text === undefined;
+export const needsFile = ({ value }) => value === undefined;
 
 /** Return a draft's value as from `decodeValue`, or null until it has its file. */
 export function useDraftValue(draft) {

@@ -117,11 +117,11 @@ export function DeleteForm({ entry, query, canEdit, onClose }) {
       Delete anyway
     <//>`;
   return html`
-    <form class="edit" onSubmit=${submit}>
+    <form class="edit" tabindex="-1" autofocus=${!isDirectory} onSubmit=${submit}>
       <${ManualRefresh} query=${contents} subject="This directory" />
       <p>
         Deletes <b class="mono"><${Name} text=${path} /></b>
-        ${describeScope(target, contents)}
+        ${describeScope(entry.kind === target.kind ? entry : target, contents)}
       </p>
       ${isDirectory && confirmation}
       <p class="problem" role="alert">
