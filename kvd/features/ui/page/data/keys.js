@@ -2,7 +2,8 @@
 
 import { binaryOf, previewOf } from "../lib/bytes.js";
 import { clamp } from "../lib/format.js";
-import { ancestorsOf, cleanPath, nameContains, withSlash } from "../lib/paths.js";
+import { nameMatcher, sharesStart, spellingsOf } from "../lib/matching.js";
+import { ancestorsOf, cleanPath, withSlash } from "../lib/paths.js";
 import { useQueries, useQuery } from "./query.js";
 import { storeIndex } from "./session.js";
 import { countContents, mayReadV2, v2 } from "./v2.js";
@@ -42,7 +43,9 @@ import {
  */
 
 const RELOADED_NAMES_MAX = 5000;
+const SOUGHT_NAMES_MAX = 5000;
 const BEHIND_MS = 2000;
+const TTL_RECHECK_MS = 3000;
 
 /**
  * How often data is read again even without a known change, such as after a restore.
@@ -65,7 +68,7 @@ export const secondsLeft = ({ ttl, readAt }) => ttl - (Date.now() - readAt) / 10
 
 /** Return whether to read a TTL of this age again. No watch reports its renewal. */
 export const isTtlOutdated = ({ ttl }, ageMs) =>
-  ageMs >= clamp((ttl * 1000) / 4, 1000, RECHECK_MS);
+  ageMs >= clamp((ttl * 1000) / 4, 1000, TTL_RECHECK_MS);
 
 /**
  * Return the source of an Entry. A `quorum` read is linearizable.
@@ -140,25 +143,51 @@ const v3PageSource = (path, match, start) => ({
  * @param queries The result of `useQueries`.
  * @returns {{items: object[], pages: Query[], isComplete: boolean}}
  */
-export function readListing(queries, { root, path, match = "" }) {
+export function readListing(queries, { root, path, match = "", first = "" }) {
   const items = [];
   const pages = [];
-  let start = "";
+  const matches = nameMatcher(match);
+  let start = first;
   do {
     const source =
       root === "v2" ? entrySource(root, path) : v3PageSource(path, match, start);
     const query = queries.peek(source);
     const { children = [], next } = query.data ?? {};
-    const matching = children.filter(({ name }) => !match || nameContains(name, match));
+    const matching = children.filter(({ name }) => matches(name));
     pages.push(query);
     for (const child of matching) items.push({ child, query });
     // Neither the first page nor an empty one can wait for its rows to become visible.
-    if (query.data ? !matching.length : !start) queries.read(source);
+    if (query.data ? !matching.length : start === first) queries.read(source);
     start = next;
   } while (start);
   const isComplete = Boolean(pages.at(-1).data);
   if (!isComplete) items.push({ query: pages.at(-1) });
   return { items, pages, isComplete };
+}
+
+/**
+ * Like `readListing`, but load pages until the child at the path `wanted` is listed.
+ *
+ * Beyond a limit, the listing starts at that child instead, and then `isCut`.
+ */
+export function readListingUpTo(queries, directory, wanted) {
+  const listing = readListing(queries, directory);
+  const { items, pages, isComplete } = listing;
+  const first = binaryOf(wanted);
+  const unloaded = pages.at(-2)?.data.next;
+  if (isComplete || !unloaded || first < unloaded) return listing;
+  if (items.length > SOUGHT_NAMES_MAX) {
+    return { ...readListing(queries, { ...directory, first }), isCut: true };
+  }
+  keepCurrent(queries, items.slice(-1));
+  return listing;
+}
+
+/** Return whether it is the end of an item's name that tells it from its neighbors. */
+export function differsAtEnd(items, position) {
+  const neighbors = [items[position - 1], items[position + 1]];
+  const names = neighbors.flatMap((item) => item?.child?.name ?? []);
+  return sharesStart(items[position].child.name, names);
 }
 
 /** Load and reload the pages that these items of `readListing` belong to. */
@@ -226,19 +255,28 @@ export function namesSource(root, wantsMore) {
   };
 }
 
+async function findV3Path(text, context) {
+  const key = await scanKeys(keyRange(binaryOf(text)), context);
+  if (key.kvs.length) return { path: text, isKey: true, index: key.index };
+  const path = withSlash(text);
+  const { kvs, index } = await scanKeys(prefixRange(binaryOf(path)), context, 1);
+  return { path: kvs.length ? path : undefined, index };
+}
+
 /**
  * Return the source of the `path` of the readable v3 key or directory that `text`
- * names. A directory may lack its final slash.
+ * names, and of whether that `isKey`. A directory may lack its final slash.
  */
 export const existenceSource = (text) => ({
   key: ["v3", "exists", text],
   isOutdated: isBehindStore("v3"),
   async load(context) {
-    const key = await scanKeys(keyRange(binaryOf(text)), context);
-    if (key.kvs.length) return { path: text, index: key.index };
-    const path = withSlash(text);
-    const { kvs, index } = await scanKeys(prefixRange(binaryOf(path)), context, 1);
-    return { path: kvs.length ? path : undefined, index };
+    let found;
+    for (const spelling of spellingsOf(text)) {
+      found = await findV3Path(spelling, context);
+      if (found.path) break;
+    }
+    return found;
   },
 });
 

@@ -4,7 +4,8 @@
 // with an `end` of null for no limit.
 
 import { binaryOf, decodeValue, snapshotOf, textOf } from "../lib/bytes.js";
-import { childOf, isPrefix, nameContains } from "../lib/paths.js";
+import { nameMatcher } from "../lib/matching.js";
+import { childOf, isPrefix } from "../lib/paths.js";
 import { callV3, watchV3 } from "./gateway.js";
 import { forbidden } from "./http.js";
 import { session, storeIndex } from "./session.js";
@@ -31,10 +32,11 @@ export const rangeFields = ([start, end]) => ({
   range_end: btoa(end ?? "\0"),
 });
 
-const isBefore = (key, end) => key !== null && (end === null || key < end);
+/** Return whether a key precedes the `end` of a range. */
+export const isBefore = (key, end) => key !== null && (end === null || key < end);
 
 /** Clip a range to what the user may read. The API rejects a request for any more. */
-function readableParts([start, end]) {
+export function readableParts([start, end]) {
   if (start === null) return [];
   return session.me.read.v3
     .map(([from, to]) => [
@@ -44,7 +46,8 @@ function readableParts([start, end]) {
     .filter(([from, to]) => isBefore(from, to));
 }
 
-const decodeKv = (kv) => ({
+/** Decode a KeyValue. Its `key` and its value, `binary`, are binary strings. */
+export const decodeKv = (kv) => ({
   key: atob(kv.key),
   binary: atob(kv.value ?? ""),
   created: Number(kv.create_revision ?? 0),
@@ -145,6 +148,7 @@ export async function listPage({ path, match, start, end }, context) {
   const [directoryStart, directoryEnd] = prefixRange(binaryOf(path));
   const growth = end ? 2 : 1;
   const limit = match ? SCAN_KEYS : PAGE_CHILDREN + 1;
+  const matches = nameMatcher(match);
   const children = [];
   let next = start || directoryStart;
   let index;
@@ -152,7 +156,7 @@ export async function listPage({ path, match, start, end }, context) {
     const batch = await scanKeys([next, end ?? directoryEnd], context, limit);
     const found = groupChildren(path, batch.kvs);
     index ??= batch.index;
-    children.push(...found.filter(({ name }) => nameContains(name, match)));
+    children.push(...found.filter(({ name }) => matches(name)));
     const [excess] = children.splice(growth * PAGE_CHILDREN);
     if (excess) return { children, next: excess.range[0], index };
     if (batch.next === null) return { children, next: end, index };

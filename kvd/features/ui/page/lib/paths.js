@@ -71,8 +71,11 @@ export const link = {
 
 /** Go to a URL fragment. `replace` avoids a new entry in the browser's history. */
 export function navigate(hash, { replace = false } = {}) {
+  const previous = location.href;
   if (replace) location.replace(hash);
   else location.hash = hash;
+  // After `updateLink`, the route can be another although the URL is already this one.
+  if (location.href === previous) dispatchEvent(new Event("hashchange"));
 }
 
 /** Make the URL link to the current view, without a navigation. */
@@ -139,10 +142,6 @@ export const otherRoot = (root) => (root === "v3" ? "v2" : "v3");
 
 /** Return a path with a final slash. */
 export const withSlash = (path) => (path.endsWith("/") ? path : `${path}/`);
-
-/** Return whether a name contains `text`, ignoring case. */
-export const nameContains = (name, text) =>
-  name.toLowerCase().includes(text.toLowerCase());
 
 /** What each key space calls a point in its history. The code says `index` for both. */
 export const INDEX_TERMS = { v2: "index", v3: "revision" };

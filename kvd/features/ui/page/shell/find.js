@@ -3,8 +3,10 @@
 
 import { existenceSource, namesSource } from "../data/keys.js";
 import { useQuery } from "../data/query.js";
+import { session } from "../data/session.js";
 import { format } from "../lib/format.js";
-import { cleanPath, link, nameContains, navigate, otherRoot } from "../lib/paths.js";
+import { nameMatcher, spellingsOf } from "../lib/matching.js";
+import { cleanPath, link, navigate, otherRoot } from "../lib/paths.js";
 import {
   html,
   useLayoutEffect,
@@ -29,9 +31,10 @@ const NAMES_MAX = 2_000_000;
  */
 function createMatcher(text) {
   const hitsByBatch = new WeakMap();
+  const matches = nameMatcher(text);
   const searchBatch = (names) => {
     if (!hitsByBatch.has(names)) {
-      const hits = names.filter((name) => nameContains(name, text));
+      const hits = names.filter(matches);
       hitsByBatch.set(names, hits.slice(0, HITS_MAX));
     }
     return hitsByBatch.get(names);
@@ -40,9 +43,9 @@ function createMatcher(text) {
 }
 
 function findV2Path(names, text) {
-  const path = cleanPath(text);
-  const exists = path === "/" || names?.batches.some((batch) => batch.includes(path));
-  return exists ? path : undefined;
+  const exists = (path) =>
+    path === "/" || names?.batches.some((batch) => batch.includes(path));
+  return spellingsOf(text).map(cleanPath).find(exists);
 }
 
 /**
@@ -59,7 +62,7 @@ function useSearch(root, typed) {
   const findHits = useMemo(() => createMatcher(text), [text]);
   const isActive = text !== "" && typed !== "";
   const existence = useQuery(isActive && root === "v3" && existenceSource(text));
-  const isKey = existence.data?.path === text;
+  const isKey = existence.data?.isKey;
   const [confirmedText, setConfirmedText] = useState(null);
   const canContinue = (names) =>
     names.next !== null && names.count < NAMES_MAX && findHits(names).length < HITS_MAX;
@@ -67,37 +70,57 @@ function useSearch(root, typed) {
   const wantsMore = (names) =>
     canContinue(names) && (isCheap(names) || confirmedText === text);
   const query = useQuery(isActive && namesSource(root, wantsMore));
-  if (!isActive || text !== typed) return { hits: [], isFinished: false };
+  if (!isActive || text !== typed) return { root, hits: [], isFinished: false };
   const hits = query.data ? findHits(query.data) : [];
   const isFinished = query.state !== "loading" && existence.state !== "loading";
   const exact = root === "v3" ? existence.data?.path : findV2Path(query.data, text);
   const hasStopped = isFinished && query.data && canContinue(query.data);
   const searchAll = hasStopped && (() => setConfirmedText(text));
-  return { query, hits, exact, isFinished, searchAll };
-}
-
-function describeSearch({ query, hits, isFinished }) {
-  if (query.error) return query.error.message + (query.isRetrying ? " Retrying…" : "");
-  const { count = 0, next } = query.data ?? {};
-  if (!isFinished) return `Searching, ${format.number(count)} names so far`;
-  const names = (next ? "the first " : "") + format.count(count, "name");
-  if (!hits.length) return `No matches in ${names}.`;
-  const matches = format.count(hits.length, "match", "matches");
-  return `${hits.length === HITS_MAX ? "At least " : ""}${matches} in ${names}`;
+  return { root, query, hits, exact, isFinished, searchAll };
 }
 
 const pathsOf = ({ exact, hits }) => [...new Set([exact, ...hits])].filter(Boolean);
 
+function describeSearches(searches) {
+  const total = (countOf) => searches.reduce((sum, search) => sum + countOf(search), 0);
+  const count = total(({ query }) => query.data?.count ?? 0);
+  if (searches.some(({ isFinished }) => !isFinished)) {
+    return `Searching, ${format.number(count)} names so far`;
+  }
+  const isPartial = searches.some(({ query }) => query.data?.next);
+  const names = (isPartial ? "the first " : "") + format.count(count, "name");
+  const found = total((search) => pathsOf(search).length);
+  if (!found) return `No matches in ${names}. You can still open the path as typed.`;
+  const isCapped = searches.some(({ hits }) => hits.length === HITS_MAX);
+  const matches = format.count(found, "match", "matches");
+  return `${isCapped ? "At least " : ""}${matches} in ${names}`;
+}
+
+function SearchSummary({ searches }) {
+  const working = searches.filter(({ query }) => query && !query.error);
+  const renderNotes = ({ root, query, searchAll }) => {
+    const retry = query.isRetrying && " Retrying…";
+    const failure = html`
+      <p class="problem" role="alert">${root}: ${query.error?.message}${retry}</p>`;
+    return html`
+      ${query.error && failure}
+      ${searchAll && html`<p><${Button} onClick=${searchAll}>Search all names<//></p>`}
+      <${ManualRefresh} query=${query} subject="The search in ${root}" />`;
+  };
+  return html`
+    <p class="dim" role="status">${working.length > 0 && describeSearches(working)}</p>
+    ${searches.filter(({ query }) => query).map(renderNotes)}`;
+}
+
 /**
- * Return the `search` for text, the `choices` as `{root, path}`, and whether the first
- * choice `isFinal`. The other key space is searched if this one has no match.
+ * Return the `searches` for text in `root` and in the other key space, the `choices` as
+ * `{root, path}`, and whether the first choice `isFinal`.
  */
 function useChoices(root, roots, text) {
   const search = useSearch(root, text);
   const other = otherRoot(root);
-  const isFruitless = search.isFinished && !pathsOf(search).length;
-  const needsOther = isFruitless && !search.searchAll && roots.includes(other);
-  const otherSearch = useSearch(other, needsOther ? text : "");
+  const hasOther = roots.includes(other) && session.me?.read[other].length > 0;
+  const otherSearch = useSearch(other, hasOther ? text : "");
   const choices = [
     ...pathsOf(search).map((path) => ({ root, path })),
     ...pathsOf(otherSearch).map((path) => ({ root: other, path, label: other })),
@@ -105,11 +128,13 @@ function useChoices(root, roots, text) {
   // No search finds a hidden key, or the history of a deleted one.
   const literal = { root, path: root === "v2" ? cleanPath(text) : text, label: "Open" };
   if (text && !search.exact) choices.push(literal);
-  const isFinished = (needsOther ? otherSearch : search).isFinished;
-  return { search, choices, isFinal: Boolean(search.exact) || isFinished };
+  const needsOther = hasOther && !pathsOf(search).length;
+  const isFinished = search.isFinished && (!needsOther || otherSearch.isFinished);
+  const isFinal = Boolean(search.exact) || isFinished;
+  return { searches: [search, otherSearch], choices, isFinal };
 }
 
-function Suggestions({ isOpen, search, choices, selected, onChoose }) {
+function Suggestions({ isOpen, searches, choices, selected, onChoose }) {
   useLayoutEffect(() => {
     document.getElementById(`hit-${selected}`)?.scrollIntoView({ block: "nearest" });
   }, [selected]);
@@ -124,19 +149,11 @@ function Suggestions({ isOpen, search, choices, selected, onChoose }) {
       ${choice.label && html`<span class="dim">${choice.label} </span>`}
       <${Name} text=${choice.path} />
     </li>`;
-  const searchAllButton = html`
-    <p><${Button} onClick=${search.searchAll}>Search all names<//></p>`;
-  const summary =
-    search.query &&
-    html`
-      <p class="dim" role="status">${describeSearch(search)}</p>
-      ${search.searchAll && searchAllButton}
-      <${ManualRefresh} query=${search.query} subject="This search" />`;
   const keepFocus = (event) => event.preventDefault();
   return html`
     <div class="hits" hidden=${!isOpen} onMouseDown=${keepFocus}>
       <ul role="listbox" id="hits" aria-label="Keys">${choices.map(renderChoice)}</ul>
-      ${summary}
+      ${searches[0].query && html`<${SearchSummary} searches=${searches} />`}
     </div>`;
 }
 
@@ -147,7 +164,7 @@ function useCombobox(root, roots) {
   const [state, setState] = useState("closed");
   const [picked, setPicked] = useState(null);
   const isOpen = state !== "closed" && text !== "";
-  const { search, choices, isFinal } = useChoices(root, roots, isOpen ? text : "");
+  const { searches, choices, isFinal } = useChoices(root, roots, isOpen ? text : "");
   const isDecided = picked !== null || isFinal;
   const selected = picked ?? 0;
 
@@ -182,7 +199,7 @@ function useCombobox(root, roots) {
       Escape: clear,
     }),
   };
-  return { isOpen, text, search, choices, selected, onChoose, listeners };
+  return { isOpen, text, searches, choices, selected, onChoose, listeners };
 }
 
 /** The search field for the key space `root`, which is one of the user's `roots`. */

@@ -27,6 +27,9 @@ export function readRoute(hash, defaultRoot) {
 /** Return the URL fragment, and render again when it changes. */
 export function useHash() {
   const [hash, setHash] = useState(location.hash);
-  useEventListener(window, "hashchange", () => setHash(location.hash));
+  const follow = () => setHash(location.hash);
+  useEventListener(window, "hashchange", follow);
+  // A link to the URL that `updateLink` has set causes no "hashchange".
+  useEventListener(window, "popstate", follow);
   return hash;
 }

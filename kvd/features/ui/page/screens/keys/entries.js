@@ -1,6 +1,7 @@
 // The table of a directory's children.
 
 import {
+  differsAtEnd,
   entrySource,
   keepCurrent,
   readListing,
@@ -13,7 +14,7 @@ import { nameText } from "../../lib/names.js";
 import { CLIENT_URL, link, otherRoot, topOf, withSlash } from "../../lib/paths.js";
 import { html } from "../../lib/preact.js";
 import { Command, kvctl, quoteWord } from "../../widgets/controls.js";
-import { Name } from "../../widgets/name.js";
+import { ClippedName } from "../../widgets/name.js";
 import {
   Failure,
   ManualRefresh,
@@ -28,6 +29,9 @@ const ROW_PX = 29;
 const HIDDEN_KEYS_HINT =
   "Hidden keys (names that start with _) are not listed. " +
   "Enter the full path to open one.";
+const FILTER_HINT =
+  "The filter checks only the direct children of this directory. " +
+  "The field in the top bar searches all keys.";
 const EDITING_HINTS = {
   editing: "Or click New key.",
   edit: "Or enable editing in the top bar, and click New key.",
@@ -51,13 +55,13 @@ export function ChildTtl({ child }) {
   return html`<${Ttl} lease=${expiring?.lease} countdown=${expiring?.countdown} />`;
 }
 
-function EntryRow({ child, prefix, position }) {
+function EntryRow({ child, prefix, position, cutsStart }) {
   const details = useChildDetails(child);
   return html`
     <div role="row" aria-rowindex=${position + 2}>
       <span role="cell">
         <a href=${link.keys(child.root, child.path)} class=${child.dir ? "dir" : ""}>
-          <${Name} text=${prefix + child.name || "/"} />
+          <${ClippedName} text=${prefix + child.name || "/"} cutsStart=${cutsStart} />
         </a>
       </span>
       <span role="cell" class="peek">
@@ -83,11 +87,22 @@ function EntryTable({ items, isComplete, prefix }) {
         child=${child}
         prefix=${prefix}
         position=${first + offset}
+        cutsStart=${prefix !== "" || differsAtEnd(items, first + offset)}
       />`;
   };
+  const longestName = items.reduce(
+    (length, { child }) => Math.max(length, child?.name.length ?? 0),
+    0,
+  );
   const rowCount = isComplete ? items.length + 1 : -1;
   return html`
-    <div class="entries" role="table" aria-label="Entries" aria-rowcount=${rowCount}>
+    <div
+      class="entries"
+      role="table"
+      style=${{ "--name-length": prefix.length + longestName }}
+      aria-label="Entries"
+      aria-rowcount=${rowCount}
+    >
       <div role="row" class="names" aria-rowindex="1">
         <span role="columnheader">Name</span>
         <span role="columnheader">Value</span>
@@ -102,7 +117,7 @@ function EntryTable({ items, isComplete, prefix }) {
 
 function NoEntries({ root, match }) {
   const text = match
-    ? `No names contain “${nameText(match)}”.`
+    ? `No names contain “${nameText(match)}”. ${FILTER_HINT}`
     : "This directory has no visible keys.";
   return html`<p class="dim empty">${text} ${root === "v2" && HIDDEN_KEYS_HINT}</p>`;
 }

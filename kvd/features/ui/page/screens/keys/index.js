@@ -4,7 +4,7 @@ import { useEntry } from "../../data/entry.js";
 import { useExpiringEntry } from "../../data/keys.js";
 import { nameText } from "../../lib/names.js";
 import { topOf } from "../../lib/paths.js";
-import { html, useState, useTimer } from "../../lib/preact.js";
+import { html, useLayoutEffect, useState, useTimer } from "../../lib/preact.js";
 import { Icon } from "../../widgets/controls.js";
 import { Name } from "../../widgets/name.js";
 import { ManualRefresh } from "../../widgets/status.js";
@@ -17,6 +17,7 @@ const TYPING_MS = 250;
 
 function NameFilter({ directory: { root, path, match = "" }, onChange }) {
   const [text, setText] = useState(match);
+  useLayoutEffect(() => setText(match), [match]);
   const typingTimer = useTimer(() => onChange(text), TYPING_MS);
   const onInput = (event) => {
     setText(event.target.value);

@@ -2,16 +2,18 @@
 //
 // A "place" is anything that has a `root` and a `path`, such as a route or an entry.
 
-import { keepCurrent, readListing } from "../../data/keys.js";
+import { keepCurrent, readListing, readListingUpTo } from "../../data/keys.js";
 import { useQueries } from "../../data/query.js";
 import { perUser } from "../../data/session.js";
 import { ancestorsOf, isPrefix, parentOf, topOf, viewState } from "../../lib/paths.js";
-import { useLayoutEffect, useMemo, useState } from "../../lib/preact.js";
+import { useLayoutEffect, useRef, useState } from "../../lib/preact.js";
 
 /**
  * @typedef {object} TreeRow
- * @property {object} [child] Missing in the row that stands for children yet to load.
- * @property {Query} [query] The page that has this row.
+ * @property {object} [child] Missing in a row that stands for children not listed.
+ * @property {Query} [query] The page that has this row, unless its children are left
+ *   out.
+ * @property {object[]} items The listing that has this row.
  * @property {number} level
  * @property {number} position Among its siblings.
  * @property {number} siblings Their number, including this row, or -1 if it is unknown.
@@ -38,19 +40,29 @@ const isOpen = (child) => Boolean(child?.dir && openStates().get(placeId(child))
 
 /**
  * Flatten the open directories. The listing of `filtered` is restricted to its `match`.
+ * Those above the `selected` place are loaded as far as that place.
  */
-function buildRows(queries, roots, filtered) {
+function buildRows(queries, roots, filtered, selected) {
   const rows = [];
-  const list = (directory) =>
-    readListing(queries, isSamePlace(directory, filtered) ? filtered : directory);
-  const addRows = ({ items, isComplete }, level) => {
-    const siblings = isComplete ? items.length : -1;
+  const trail = [...(ancestorsOf(selected.root, selected.path) ?? []), selected.path];
+  const list = (place) => {
+    const directory = isSamePlace(place, filtered) ? filtered : place;
+    const depth = place.root === selected.root ? trail.indexOf(place.path) : -1;
+    const wanted = depth >= 0 && trail[depth + 1];
+    return wanted
+      ? readListingUpTo(queries, directory, wanted)
+      : readListing(queries, directory);
+  };
+  const addRows = ({ items, isComplete, isCut }, level) => {
+    const siblings = isComplete && !isCut ? items.length : -1;
+    if (isCut) rows.push({ level });
     for (const [position, { child, query }] of items.entries()) {
       const listing = isOpen(child) ? list(child) : null;
       const count = listing?.pages[0].data?.count;
       rows.push({
         child,
         query,
+        items,
         level,
         position,
         siblings,
@@ -110,6 +122,28 @@ function nextUnfolding(queries, rows, root) {
 }
 
 /**
+ * Return the filter of a directory as `[match, setMatch]`. It lasts while the directory
+ * does, and each entry of the browser's history has its own copy for Back.
+ */
+function useMatch(directory) {
+  const [, rerender] = useState();
+  const previous = useRef({});
+  const id = placeId(directory);
+  const view = viewState();
+  view.matches ??= new Map();
+  if (!view.matches.has(id)) {
+    view.matches.set(id, previous.current.id === id ? previous.current.match : "");
+  }
+  const match = view.matches.get(id);
+  previous.current = { id, match };
+  const setMatch = (text) => {
+    view.matches.set(id, text);
+    rerender({});
+  };
+  return [match, setMatch];
+}
+
+/**
  * Return the tree for a route and its Entry, as `{rows, directory, setOpen, setMatch}`.
  *
  * The tree opens the directories above the route. At the top, it opens as many as fit
@@ -125,14 +159,8 @@ export function useKeyTree(roots, route, entry) {
   };
 
   const current = currentDirectory(queries, route, entry);
-  // The filter lasts while the directory does, and comes back with its view.
-  const kept = useMemo(() => ({ match: viewState().match }), [placeId(current)]);
-  const directory = { ...current, match: kept.match };
-  const setMatch = (match) => {
-    kept.match = match;
-    viewState().match = match;
-    rerender({});
-  };
+  const [match, setMatch] = useMatch(current);
+  const directory = { ...current, match };
 
   const isTop = path === topOf(root);
   useLayoutEffect(() => {
@@ -140,7 +168,7 @@ export function useKeyTree(roots, route, entry) {
     for (const ancestor of revealed) setOpen({ root, path: ancestor }, true);
   }, [root, path]);
 
-  const rows = buildRows(queries, roots, directory);
+  const rows = buildRows(queries, roots, directory, route);
   const unfolding = isTop && !directory.match && nextUnfolding(queries, rows, root);
   useLayoutEffect(() => {
     if (unfolding) setOpen(unfolding.directory, unfolding.fits);

@@ -1,13 +1,13 @@
 // The key tree, with its keyboard navigation.
 
-import { keepCurrent, useChildDetails } from "../../data/keys.js";
+import { differsAtEnd, keepCurrent, useChildDetails } from "../../data/keys.js";
 import { useQueries } from "../../data/query.js";
 import { clamp, format } from "../../lib/format.js";
 import { link, navigate } from "../../lib/paths.js";
 import { html, useLayoutEffect, useState } from "../../lib/preact.js";
 import { Icon } from "../../widgets/controls.js";
 import { keyHandler, useShortcuts } from "../../widgets/keyboard.js";
-import { Name } from "../../widgets/name.js";
+import { ClippedName } from "../../widgets/name.js";
 import { Pending, PendingRows } from "../../widgets/status.js";
 import { useVirtualList } from "../../widgets/virtual-list.js";
 import { ChildTtl, Preview } from "./entries.js";
@@ -18,26 +18,34 @@ const ROW_PX = 25; // --row in the style sheet
 const openPlace = ({ root, path }) => navigate(link.keys(root, path));
 
 // The v3 key "a/" has the same path as its directory.
-const rowKey = ({ child, query }) =>
-  child ? `${child.dir} ${placeId(child)}` : query.source.key.join();
+const rowKey = ({ child, query, level }) =>
+  child ? `${child.dir} ${placeId(child)}` : (query?.source.key.join() ?? level);
 
-function DirectoryCells({ child, isOpen, count }) {
+const RowName = ({ row: { child, items, position } }) => html`
+  <${ClippedName}
+    text=${child.name || "/"}
+    cutsStart=${differsAtEnd(items, position)}
+  />`;
+
+function DirectoryCells(row) {
+  const { child, isOpen, count } = row;
   const { data, error } = useChildDetails(child);
   const size = data
     ? format.number(data.count ?? count)
     : html`<${Pending} error=${error} />`;
   return html`
     <${Icon} name="twist" class=${isOpen ? "twist open" : "twist"} />
-    <span class="dir"><${Name} text=${child.name || "/"} /></span>
+    <span class="dir"><${RowName} row=${row} /></span>
     <span class="peek" />
     <span class="end">${size}</span>`;
 }
 
-function KeyCells({ child }) {
+function KeyCells(row) {
+  const { child } = row;
   const details = useChildDetails(child);
   return html`
     <span class="leaf" />
-    <span class="name"><${Name} text=${child.name || "/"} /></span>
+    <span class="name"><${RowName} row=${row} /></span>
     <span class="peek"><${Preview} child=${child} details=${details} /></span>
     <span class="end ttl"><${ChildTtl} child=${child} /></span>`;
 }
@@ -46,10 +54,10 @@ function Row({ id, row, isSelected, isActive, setOpen }) {
   const { child, level, isOpen } = row;
   const style = { "--level": level };
   if (!child) {
-    return html`
-      <li role="none" style=${style}>
-        <span class="leaf" /><${PendingRows} query=${row.query} />
-      </li>`;
+    const text = row.query
+      ? html`<${PendingRows} query=${row.query} />`
+      : html`<span class="dim">Earlier names are left out.</span>`;
+    return html`<li role="none" style=${style}><span class="leaf" />${text}</li>`;
   }
   const onClick = (event) => {
     const isOnArrow = event.target.closest(".twist");
@@ -106,7 +114,7 @@ function useTreeCursor({ rows, selected, setOpen }, listRef) {
   const onKeyDown = keyHandler({
     ArrowDown: () => moveTo(active + 1),
     ArrowUp: () => moveTo(active - 1),
-    Home: () => moveTo(0),
+    Home: () => moveTo(rows.findIndex((row) => row.child)),
     End: () => moveTo(rows.findLastIndex((row) => row.child)),
     ArrowRight() {
       if (isOpen) moveTo(active + 1);
@@ -147,7 +155,7 @@ export function Tree({ rows, selected, setOpen }) {
         tabindex="0"
         style=${padding}
         aria-label="Keys"
-        aria-busy=${visible.some((row) => !row.child)}
+        aria-busy=${visible.some((row) => !row.child && row.query)}
         aria-activedescendant=${isActiveVisible ? `row-${active}` : null}
         onKeyDown=${onKeyDown}
       >
