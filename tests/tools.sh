@@ -9,7 +9,7 @@ declare -A package=(
     [zsh]=zsh [fish]=fish [promtool]=prometheus [systemd-analyze]=systemd
     [gcc]=gcc [nghttp]=nghttp2-client
     [h2load]=nghttp2-client [chromium]=chromium [haproxy]=haproxy [nginx]=nginx
-    [strace]=strace
+    [strace]=strace [firefox-esr]=firefox-esr
 )
 declare -A used_by=(
     [etcd]="conformance tests and bench" [etcdctl]="client tests"
@@ -20,6 +20,7 @@ declare -A used_by=(
     [nghttp]="HTTP/2 tests" [h2load]="HTTP/2 tests and bench"
     [strace]="tests of slow disks" [chromium]="tests of the web page"
     [haproxy]="tests behind proxies" [nginx]="tests behind proxies"
+    [firefox-esr]="tests of the web page"
 )
 
 # Tests compare kvd with etcd 3.4. Debian 13 has a later version, whose responses
