@@ -245,9 +245,11 @@ def test_invalid_member_list_leaves_endpoints_unchanged(transport, response):
 class TwoClusters(FakeTransport):
     """Cluster 1 lists A, B and C, but another cluster listens at B."""
 
+    stranger = B
+
     def send(self, endpoint, request, deadline):
         response = super().send(endpoint, request, deadline)
-        cluster_id = "2" if endpoint.url == B else "1"
+        cluster_id = "2" if endpoint.url == self.stranger else "1"
         return response._replace(headers={"x-etcd-cluster-id": cluster_id})
 
 
@@ -268,6 +270,21 @@ def test_write_skips_a_discovered_url_that_may_lead_to_another_cluster(at_b):
         if url != A
     ]
     assert sent == [(B, "GET", True), (C, "GET", True), *2 * [(C, "PUT", False)]]
+
+
+def test_discovered_url_is_checked_again_after_its_member_has_failed():
+    transport = TwoClusters()
+    transport.responses = {A: members(A, C)}
+    client = cluster(transport, A)
+    client.sync()
+    transport.responses[A] = EndpointFailed(A, "down", verdict=Verdict.NOT_APPLIED)
+    assert client.send(ClientRequest("GET", "/x")).endpoint == C
+    transport.responses[C] = connection_error(C)
+    with pytest.raises(AllEndpointsFailed):
+        client.send(ClientRequest("GET", "/x"))
+    transport.responses[C], transport.stranger = 200, C
+    with pytest.raises(AllEndpointsFailed, match="another cluster listens"):
+        client.send(ClientRequest("GET", "/x"))
 
 
 def test_number_of_endpoints_is_limited(transport):

@@ -8,9 +8,9 @@ import pytest
 from twisted.internet.task import Clock
 
 from kvd.cli.kvctl.connection.failover import Cluster
-from kvd.cli.kvctl.connection.probes import find_member
+from kvd.cli.kvctl.connection.probes import find_member, reject_mixed_clusters
 from kvd.cli.kvctl.connection.transport import ClientRequest, EndpointResponse
-from kvd.cli.kvctl.errors import AllEndpointsFailed, TimedOut
+from kvd.cli.kvctl.errors import AllEndpointsFailed, ClusterError, TimedOut
 from kvd.net.endpoint import parse_endpoint
 
 PUT = ClientRequest("POST", "/v3/kv/put", b"{}")
@@ -89,3 +89,30 @@ def test_write_that_finds_no_leader_is_known_to_have_failed(members):
     with pytest.raises(AllEndpointsFailed, match=r"2379: no leader$"):
         members.cluster("leaderless").send(PUT, once=True)
     assert len(members.requests) < 25
+
+
+def compare_clusters(members, monkeypatch, *urls):
+    """Compare endpoints whose ports are their cluster IDs."""
+    send = members.send
+
+    def send_with_id(endpoint, request, deadline):
+        headers = {"x-etcd-cluster-id": str(endpoint.port)}
+        return send(endpoint, request, deadline)._replace(headers=headers)
+
+    monkeypatch.setattr(members, "send", send_with_id)
+    reject_mixed_clusters(members, [*map(parse_endpoint, urls)], 3600)
+
+
+def test_endpoints_of_two_working_clusters_are_rejected(members, monkeypatch):
+    monkeypatch.setattr("kvd.cli.kvctl.connection.probes._STRAGGLER_SECONDS", 3600)
+    with pytest.raises(ClusterError, match="healthy:1 and http://healthy:2 belong to"):
+        compare_clusters(members, monkeypatch, "leaderless:3", "healthy:2", "healthy:1")
+
+
+@pytest.mark.parametrize("other", ["electing:1", "leaderless:2", "silent:2"])
+def test_own_member_and_endpoint_that_cannot_serve_are_no_conflict(
+    members, monkeypatch, other
+):
+    compare_clusters(members, monkeypatch, other, "healthy:1")
+    assert "healthy" in members.probes
+    assert members.requests == []

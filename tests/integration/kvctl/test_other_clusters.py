@@ -1,0 +1,98 @@
+"""The Python clients and kvctl stay with their cluster, and with no other."""
+
+import json
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from kvd.client import NoResponse
+from kvd.client.sync import Client
+from tests.integration.conftest import COMMAND_SECONDS
+from tests.support.polling import until
+from tests.support.servers import (
+    Implementation,
+    call_v3,
+    kill_all,
+    single_member,
+    start_all,
+)
+from tests.unit.cli.kvctl.conftest import run_kvctl
+
+
+@pytest.fixture
+def twins(tmp_path):
+    """Two stores with one configuration. Each advertises the URLs of both."""
+    servers = [single_member(Implementation.KVD, tmp_path / name) for name in "ab"]
+    for server in servers:
+        server.options["advertise-client-urls"] = ",".join(it.url for it in servers)
+    try:
+        for server in servers:
+            start_all([server])
+        assert servers[0].cluster_id() == servers[1].cluster_id()
+        yield servers
+    finally:
+        kill_all(servers)
+
+
+def test_clients_do_not_move_to_a_twin(twins):
+    own, twin = twins
+    twin.fetch("/v2/keys/k", "PUT", "value=of-the-twin")
+    command = [sys.executable, "-m", "kvd.cli.kvctl", "--endpoints", own.url]
+    command += ["--api", "2", "watch", "--after-index", "1", "/k"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    with Client(own.url) as client, subprocess.Popen(command, **pipes) as watch:
+        try:
+            assert twin.url in client.sync()
+            until(lambda: json.loads(own.fetch("/v2/stats/store")[2])["watchers"])
+            own.kill()
+            with pytest.raises(NoResponse, match="another cluster listens"):
+                client.put("k", "1")
+            output, _ = watch.communicate(timeout=COMMAND_SECONDS)
+        finally:
+            watch.kill()
+    assert "another cluster listens" in output
+    assert "of-the-twin" not in output
+    assert "kvs" not in call_v3(twin, "kv/range", key="aw==")
+
+
+def test_kvctl_rejects_the_endpoints_of_two_clusters(twins):
+    endpoints = ("--endpoints", ",".join(server.url for server in twins))
+    for command in (("--api", "3", "put", "k", "1"), ("--api", "2", "set", "/k", "1")):
+        # On a busy machine, one of the probes may come too late to reveal it.
+        result = until(lambda words=command: failure_of(*endpoints, *words))
+        assert "belong to different clusters" in result.err
+        assert all(server.url in result.err for server in twins)
+    assert run_kvctl(*endpoints, "--api", "3", "endpoint", "health").status == 0
+    until(lambda: "to different clusters" in run_kvctl(*endpoints, "check").out)
+    twins[1].kill()
+    assert run_kvctl(*endpoints, "--api", "3", "put", "k", "1").status == 0
+
+
+def failure_of(*words):
+    result = run_kvctl(*words)
+    return result if result.status else None
+
+
+def test_client_follows_a_replaced_member_that_is_then_forced_to_go_on(make_cluster):
+    first, second, replaced = make_cluster(3)
+    with Client(first.url) as client:
+        client.sync()
+        members = call_v3(first, "cluster/member/list")["members"]
+        (old,) = (member for member in members if member["name"] == replaced.name)
+        call_v3(first, "cluster/member/remove", ID=old["ID"])
+        replaced.kill()
+        shutil.rmtree(replaced.options["data-dir"])
+        until(lambda: first.healthy() and second.healthy())
+        call_v3(first, "cluster/member/add", peerURLs=old["peerURLs"])
+        replaced.options["initial-cluster-state"] = "existing"
+        replaced.start()
+        replaced.wait_ready()
+        until(lambda: "isLearner" not in str(call_v3(replaced, "cluster/member/list")))
+        kill_all([first, second, replaced])
+        replaced.options["force-new-cluster"] = True
+        replaced.start()
+        replaced.wait_ready()
+        client.put("k", "1")
+        assert client.endpoints[0] == replaced.url
