@@ -40,6 +40,7 @@ class Limits:
     :ivar watches_max: the maximum number of watches that are waiting for an event.
     :ivar changes_max: the maximum number of changes that a v3 watch buffers. A single
         response may exceed it.
+    :ivar changes_bytes_max: the same limit for the size of their keys and values.
     :ivar idle_max: the maximum number of idle connections to each endpoint.
     :ivar idle_seconds: how long an idle connection is kept open.
     :ivar endpoints_max: the maximum number of endpoints, configured or discovered.
@@ -64,3 +65,4 @@ class Limits:
     release_seconds: float = 3.0
     queued_max: int = 100_000
     probe_seconds: float = PROBE_SECONDS
+    changes_bytes_max: int = 16 << 20

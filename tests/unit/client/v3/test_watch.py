@@ -411,6 +411,47 @@ def test_slow_consumer_pauses_the_stream(gateway):
     assert not response.paused
 
 
+def large_change(revision):
+    """Return a response with a change of 1,000 bytes, half of them the old pair."""
+    pair = kv("/d/a", "x" * 496, revision)
+    return line(revision, {"kv": pair, "prev_kv": pair})
+
+
+def test_large_changes_pause_the_stream_until_half_of_their_bytes_are_read(gateway):
+    watch = gateway.client(limits=Limits(changes_bytes_max=4000)).watch(KEYS, after=0)
+    watch.next()
+    response = open_stream(gateway)
+    for revision in range(1, 6):
+        assert not response.paused
+        response.send_chunk(large_change(revision))
+    assert response.paused
+    assert (summarize(watch.next()), response.paused) == ((2, "/d/a"), True)
+    assert (summarize(watch.next()), response.paused) == ((3, "/d/a"), False)
+
+
+def test_change_above_the_limit_in_bytes_is_delivered(gateway):
+    watch = gateway.client(limits=Limits(changes_bytes_max=1)).watch(KEYS, after=0)
+    watch.next()
+    response = open_stream(gateway)
+    response.send_chunk(large_change(1) + large_change(2))
+    assert response.paused
+    assert (summarize(watch.next()), response.paused) == ((2, "/d/a"), False)
+
+
+def test_moved_changes_count_toward_the_limit_in_bytes_until_they_are_read(gateway):
+    watch = gateway.client(limits=Limits(changes_bytes_max=3000)).watch(KEYS, after=0)
+    watch.next()
+    response = open_stream(gateway)
+    response.send_chunk(b"".join(map(large_change, (1, 2, 3))))
+    watch.move_buffered(moved := deque())
+    response.send_chunk(large_change(4))
+    assert response.paused
+    moved.clear()
+    assert summarize(watch.next()) == (4, "/d/a")
+    response.send_chunk(large_change(5))
+    assert not response.paused
+
+
 def test_moved_changes_count_toward_the_limit_that_pauses_the_stream(gateway):
     watch = gateway.client(limits=Limits(changes_max=4)).watch(KEYS, after=0)
     watch.next()
