@@ -66,17 +66,23 @@ def keep_alive(context: Context, pause: Callable[[float], object] = time.sleep) 
             continue
         notices.reset()
         ttl, renewed = response.get("TTL", 0), time.monotonic()
-        if not ttl and (context.is_set("once") or context.output == "json"):
-            text = f"lease {lease:016x} has expired or was revoked"
-            raise CommandError(text, BAD_CONNECTION)
         if not ttl:
-            context.print_lines(f"lease {lease:016x} expired or revoked.")
+            _report_lost_lease(context, lease)
             return
         line = f"lease {lease:016x} keepalived with TTL({ttl})"
         _print_lease_response(context, response, [line], ID=lease, TTL=ttl)
         if context.is_set("once"):
             return
         pause(ttl / 3)
+
+
+def _report_lost_lease(context: Context, lease: int) -> None:
+    """:raises CommandError: unless a script for etcdctl expects success."""
+    if not context.is_etcdctl or context.is_set("once") or context.output == "json":
+        text = f"lease {lease:016x} has expired or was revoked"
+        hint = "its keys are gone; grant a new lease, and write them again"
+        raise CommandError(text, BAD_CONNECTION, hint)
+    context.print_lines(f"lease {lease:016x} expired or revoked.")
 
 
 def _print_lease_response(

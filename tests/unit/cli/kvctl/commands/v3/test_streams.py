@@ -54,9 +54,9 @@ def gateway():
     server.server_close()
 
 
-def kvctl(server, *words):
+def kvctl(server, *words, **options):
     endpoint = f"127.0.0.1:{server.server_port}"
-    return run_kvctl("--api", "3", "--endpoints", endpoint, *words)
+    return run_kvctl("--api", "3", "--endpoints", endpoint, *words, **options)
 
 
 def put_event(revision):
@@ -145,11 +145,17 @@ def test_command_of_a_watch_inherits_descriptors_but_not_pythons_locale(gateway,
     assert (out.startswith("open"), "set-by-python" in out) == (True, False)
 
 
-def test_keep_alive_renews_lease_until_it_expires(gateway):
+def test_keep_alive_renews_lease_until_it_expires_and_then_fails(gateway):
     gateway.lines = [[{"ID": "7", "TTL": "1"}], [{"ID": "7"}]]
-    lines = "lease {0} keepalived with TTL(1)\nlease {0} expired or revoked.\n"
-    ended = kvctl(gateway, "lease", "keep-alive", "7")
-    assert ended == (0, lines.format("0000000000000007"), "")
+    status, out, err = kvctl(gateway, "lease", "keep-alive", "7")
+    assert (status, out) == (2, "lease 0000000000000007 keepalived with TTL(1)\n")
+    assert err.startswith("Error: lease 0000000000000007 has expired or was revoked\n")
+
+
+def test_keep_alive_succeeds_for_an_expired_lease_when_run_as_etcdctl(gateway):
+    gateway.lines = [[{"ID": "7"}]]
+    ended = kvctl(gateway, "lease", "keep-alive", "7", is_etcdctl=True)
+    assert ended == (0, "lease 0000000000000007 expired or revoked.\n", "")
 
 
 def test_put_from_revision_does_not_overwrite_a_concurrent_change(
@@ -190,7 +196,8 @@ def test_keep_alive_says_once_why_it_is_retrying(gateway, monkeypatch):
     monkeypatch.setattr(defaults, (lambda _: None,))
     errors = [[{"error": {"message": text}}] for text in ("one", "two", "one")]
     gateway.lines = [[{"ID": "7", "TTL": "9999"}], *errors, [{"ID": "7"}]]
-    assert kvctl(gateway, "lease", "keep-alive", "7").err.splitlines() == [
+    ended = kvctl(gateway, "lease", "keep-alive", "7", is_etcdctl=True)
+    assert ended.err.splitlines() == [
         f"kvctl: cannot renew the lease, retrying: {text}" for text in ("one", "two")
     ]
 
