@@ -276,6 +276,40 @@ def test_malformed_registrations_are_listed_as_unreadable(run, registry, store):
     assert instances.unreadable == tuple(keys)
 
 
+@pytest.mark.parametrize(
+    "text",
+    ["10.0.0.1:8080", "web-1.example:80", "[fe80::1%eth0]:80", "https://web-1/api"],
+)
+@pytest.mark.parametrize("form", ["{}", "\ufeff{}\r\n", "\t{} \n\n"])
+def test_plain_address_is_listed(run, registry, store, text, form):
+    store.put(KEY, form.format(text))
+    run((instances := registry.instances("web")).start())
+    assert (instances.now, instances.unreadable) == ((Instance("w1", text),), ())
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "web-1",
+        "web-1:0",
+        "web-1:65536",
+        "a:80\nb:80",
+        "a:80; include x",
+        b"\xff:80",
+        '{"address": "a:80", "metadata": {"zone": "\\ud800"}}',
+    ],
+)
+def test_bad_value_is_reported_once_and_does_not_freeze_the_list(
+    run, registry, store, log_lines, value
+):
+    run((instances := registry.instances("web")).start())
+    store.put(KEY, value)
+    store.put(KEY, value)
+    add(store, "w2")
+    assert [item.id for item in instances.now] == ["w2"]
+    assert sum(f"ignoring {KEY!r}" in line for line in log_lines) == 1
+
+
 def test_instance_list_stays_sorted_through_any_changes(run, registry, store):
     random, valid = Random(1), set()
     run((instances := registry.instances("web")).start())
