@@ -1,0 +1,164 @@
+"""How ``kvctl register`` turns the results of checks into a registration."""
+
+import json
+import warnings
+
+import pytest
+
+from kvd.cli.kvctl.commands.v3.register_listing import Entry, Listing
+from kvd.cli.kvctl.errors import CommandError, RetryNotices
+from kvd.client.recipes import Instance
+from kvd.testing import InMemoryMember, LeftoverWarning
+from tests.unit.client.recipes.wire import Store, Wire
+
+KEY = "/services/web/w1"
+TTL = 30
+
+
+class Host:
+    """One ``kvctl register``, whose checks are scripted."""
+
+    def __init__(self, member, address):
+        self.member, self.wire, self.lines = member, Wire(member), []
+        entry = Entry("/services", "web", Instance("w1", address, {"zone": "a"}), TTL)
+        notices = RetryNotices(self.lines.append, "not registered")
+        client = member.v3_client(http=self.wire)
+        self.listing = Listing(client, entry, self.lines.append, notices)
+
+    def check(self, results):
+        """Report a check every two seconds. ``+`` passes, and ``-`` fails."""
+        for result in results:
+            if result == "+":
+                self.listing.check_passed()
+            else:
+                self.listing.check_failed(CommandError("it is down"))
+            self.member.advance(2)
+
+    def leave(self):
+        return self.member.result_of(self.listing.leave())
+
+
+@pytest.fixture
+def member():
+    member = InMemoryMember()
+    yield member
+    with warnings.catch_warnings(action="ignore", category=LeftoverWarning):
+        member.close()
+
+
+@pytest.fixture
+def store(member):
+    return Store(member, member.v3_client())
+
+
+@pytest.fixture
+def host(member):
+    return Host(member, "a:80")
+
+
+def address(store):
+    kv = store.get(KEY)
+    return kv and json.loads(kv.text)["address"]
+
+
+def test_one_passed_check_registers_the_instance(host, store):
+    host.check("--")
+    assert store.get(KEY) is None
+    host.check("+")
+    assert json.loads(store.get(KEY).text)["metadata"] == {"zone": "a"}
+    assert host.lines == [
+        "kvctl: not registered: it is down",
+        f"kvctl: registered {KEY}",
+    ]
+
+
+def test_unchanged_health_and_passing_faults_write_no_key(host, store):
+    host.check("+")
+    first = store.get(KEY)
+    host.check("+" * TTL + "--+--+")
+    assert store.get(KEY) == first
+    assert store.put("/next", "") == first.mod_revision + 1
+
+
+def test_third_failure_in_a_row_unregisters_until_the_next_pass(host, store):
+    host.check("+---")
+    assert store.get(KEY) is None
+    host.check("+")
+    assert address(store) == "a:80"
+
+
+def test_only_the_first_registration_takes_over_an_id(member, host, store):
+    host.check("+")
+    newer = Host(member, "b:80")
+    newer.check("+")
+    taken_over = store.get(KEY)
+    for _ in range(TTL):
+        host.check("+")
+        newer.check("+")
+    assert (address(store), store.get(KEY)) == ("b:80", taken_over)
+    assert "give each instance an ID of its own" in host.lines[-1]
+    newer.leave()
+    host.check("+")
+    assert address(store) == "a:80"
+
+
+def test_replaced_instance_neither_drains_nor_removes_its_successor(
+    member, host, store
+):
+    host.check("+")
+    Host(member, "b:80").check("+" * TTL)
+    assert (host.leave(), address(store)) == (False, "b:80")
+
+
+def test_leaving_removes_the_key_and_says_whether_there_was_one(member, host, store):
+    host.check("+")
+    assert (host.leave(), store.get(KEY)) == (True, None)
+    assert Host(member, "b:80").leave() is False
+
+
+def test_instance_returns_after_an_outage_that_outlasts_its_ttl(host, store):
+    host.check("+")
+    host.wire.outage = "refuse"
+    host.check("+" * TTL)
+    assert store.get(KEY) is None
+    host.wire.outage = None
+    host.check("+++")
+    assert address(store) == "a:80"
+
+
+@pytest.mark.parametrize("before", ["", "+"])
+def test_program_that_fails_during_an_outage_is_not_listed_afterwards(
+    member, host, store, before
+):
+    host.check(before)
+    host.wire.outage = "refuse"
+    host.check("+---")
+    host.wire.outage = None
+    member.advance(5)
+    assert store.get(KEY) is None
+
+
+def test_outage_delays_leaving_by_about_three_seconds(member, host):
+    host.check("+")
+    host.wire.outage = "pause"
+    start = member.reactor.seconds()
+    assert host.leave() is True
+    assert member.reactor.seconds() - start < 4
+
+
+def test_leaving_withdraws_a_write_whose_response_is_outstanding(host, store):
+    host.wire.plan("pause response", skip=2)
+    host.listing.check_passed()
+    host.member.settle()
+    assert address(store) == "a:80"
+    host.leave()
+    assert store.get(KEY) is None
+
+
+def test_rejected_registration_is_reported_once_and_tried_again(host, store):
+    host.wire.outage = "deny"
+    host.check("+++")
+    assert host.lines == ["kvctl: not registered: permission denied"]
+    host.wire.outage = None
+    host.check("+")
+    assert address(store) == "a:80"
