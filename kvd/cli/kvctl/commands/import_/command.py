@@ -8,12 +8,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from kvd.base.gocompat.strings import printable
+from kvd.cli.kvctl.apis.gateway import as_bytes
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.commands.import_.importer import Importer, ImportOutcome
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.progress import progress_bar
 from kvd.cli.kvctl.transfer.file_transfer import connect_end
 from kvd.cli.kvctl.transfer.import_file import (
+    ValidExport,
     open_export,
     read_records,
     records_in_creation_order,
@@ -21,6 +24,11 @@ from kvd.cli.kvctl.transfer.import_file import (
 from kvd.cli.kvctl.transfer.v2_store import normalize_prefix
 
 EXIT_INCOMPLETE: Final = 1
+_OUTCOME: Final = "nothing was imported"
+_OTHER_FORMAT_HINT: Final = (
+    "kvd restore reads backups and etcd's snapshots, and kvctl apply --format reads "
+    "JSON, YAML and TOML"
+)
 
 
 def run(context: Context) -> int:
@@ -32,13 +40,12 @@ def run(context: Context) -> int:
     if prefix and api == "2":
         prefix = normalize_prefix(prefix)
     ordered = not (context.is_set("unordered") or context.is_set("dry-run"))
-    with open_export(context, context.args[0], "nothing was imported") as export:
+    with open_export(context, context.args[0], _OUTCOME, _OTHER_FORMAT_HINT) as export:
         file, header, count = export
-        if api == "3" and header.prefix.endswith("/") and prefix[-1:].isalnum():
-            raise CommandError(
-                f"nothing was imported: {header.prefix}KEY would become {prefix}KEY",
-                hint=f"pass --prefix {shlex.quote(prefix + '/')}",
-            )
+        if prefix and prefix != header.prefix:
+            if api == "3":
+                _check_slashes(export, prefix)
+            _reject_own_part(export, prefix)
         end = connect_end(context)
         importer = Importer(
             clients=end.clients,
@@ -64,6 +71,52 @@ def run(context: Context) -> int:
     return EXIT_INCOMPLETE if is_incomplete else 0
 
 
+def _check_slashes(export: ValidExport, new: str) -> None:
+    """Reject a v3 prefix that would lose or double the slash after the old one."""
+    old = export.header.prefix
+    if old.endswith("/") and new[-1].isalnum():
+        raise CommandError(
+            printable(f"{_OUTCOME}: {old}KEY would become {new}KEY"),
+            hint=f"pass --prefix {shlex.quote(new + '/')}",
+        )
+    if old.endswith("/") or not new.endswith("/"):
+        return
+    if old[-1:].isalnum() or _has_key_with(export, f"{old}/"):
+        raise CommandError(
+            printable(f"{_OUTCOME}: {old}/KEY would become {new}/KEY"),
+            hint=printable(f"export again, with --prefix {shlex.quote(old + '/')}"),
+        )
+
+
+def _reject_own_part(export: ValidExport, new: str) -> None:
+    """
+    Reject a prefix that seems meant to select some of the keys.
+
+    It would receive all the others too, and reveal them to its readers. A prefix that
+    the export does not use is a new namespace, and is fine.
+    """
+    old, part = export.header.prefix, new
+    if export.header.api == "2":
+        old, part = (f"{path.rstrip('/')}/" for path in (old, new))
+    if part != old and part.startswith(old) and _has_key_with(export, part):
+        raise CommandError(
+            f"{_OUTCOME}, because all keys of {printable(old) or 'the export'} would "
+            f"be copied into {new}, which is only a part of it",
+            hint=f"export again, with --prefix {shlex.quote(new)}",
+        )
+
+
+def _has_key_with(export: ValidExport, prefix: str) -> bool:
+    """Search the export for a key with a prefix, and rewind it."""
+    start = as_bytes(prefix)
+    records = read_records(export.file, export.header.api)
+    # A v2 key has no final slash, and can also be the prefix itself.
+    slash = b"/" if export.header.api == "2" else b""
+    is_found = any((record.key + slash).startswith(start) for _, record in records)
+    export.file.seek(0)
+    return is_found
+
+
 @contextmanager
 def _report_afterward(
     context: Context, importer: Importer, count: int
@@ -82,10 +135,16 @@ def _report_afterward(
         _print_summary(context, counts, count, is_exact=is_exact)
         for note in importer.notes:
             context.warn(f"kvctl: {note}")
-        if counts.total() < count:
+        if counts.total() < count and not context.is_set("dry-run"):
+            if counts[ImportOutcome.CONFLICT] and not is_interrupted:
+                step = "add --overwrite or --skip"
+            elif may_be_short:
+                step = "run the command again"
+            else:
+                step = "correct the error and run the command again"
             context.warn(
-                "kvctl: the import stopped; run the command again to resume (keys that "
-                "were already imported are left unchanged)"
+                f"kvctl: the import stopped; {step} to resume (keys that were already "
+                "imported are left unchanged)"
             )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import tempfile
 
 import pytest
 from twisted.internet.defer import Deferred, fail
@@ -96,6 +97,86 @@ def test_v3_prefix_that_would_run_into_the_names_is_rejected(transfers):
     )
     assert transfers.run("--api 3 import - --prefix q:", file).status == 0
     assert transfers.v3_values() == {b"q:a": b"1"}
+
+
+def import_under(transfers, api, exported, keys, target):
+    records = [v2_record(key, b"1") for key in keys]
+    file = export_file(*records, prefix=exported, api=api)
+    return transfers.run(f"--api {api} import - --prefix {target}", file)
+
+
+@pytest.mark.parametrize(
+    ("exported", "key"),
+    [("/p", "/p/a"), ("/p", "/p-dev/a"), ("", "/a"), ("p:", "p:/a")],
+)
+def test_v3_prefix_that_would_double_a_slash_is_rejected(transfers, exported, key):
+    result = import_under(transfers, "3", exported, [key], "/q/")
+    assert (result.status, transfers.sent) == (1, [])
+    assert result.hint == f"export again, with --prefix {exported}/"
+
+
+@pytest.mark.parametrize(
+    ("api", "exported", "target"),
+    [("3", "/", "/web/"), ("3", "", "/web"), ("2", "/", "/web"), ("2", "/", "/web/a")],
+)
+def test_prefix_that_is_a_part_of_the_export_is_rejected(
+    transfers, api, exported, target
+):
+    result = import_under(transfers, api, exported, ["/db/password", "/web/a"], target)
+    assert (result.status, transfers.sent) == (1, [])
+    assert result.hint == f"export again, with --prefix {target}"
+
+
+@pytest.mark.parametrize(
+    ("api", "exported", "key", "target", "expected"),
+    [
+        ("3", "/p", "/p/a", "/q", "/q/a"),
+        ("3", "/p/", "/p/a", "/p/", "/p/a"),
+        ("3", "p:", "p:a", "/q/", "/q/a"),
+        ("3", "", "a", "/q/", "/q/a"),
+        ("3", "/", "/a", "/q/", "/q/a"),
+        ("2", "/", "/qa", "/q", "/q/qa"),
+    ],
+)
+def test_keys_can_move_to_a_new_prefix(transfers, api, exported, key, target, expected):
+    assert import_under(transfers, api, exported, [key], target).status == 0
+    assert transfers.node(expected) or expected.encode() in transfers.v3_values()
+
+
+@pytest.mark.parametrize(
+    "dump",
+    [
+        b'{"header":{"revision":2},"kvs":[{"key":"YQ==","value":"MQ=="}]}\n',
+        b'[\n\t{\n\t\t"key": "a",\n\t\t"value": "MQ=="\n\t}\n]\n',
+        b"\n/a\n1\n",
+        b"\x1f\x8b\x08\x08\xff\n",
+        bytes(8) + b"\x04\0\0\0\0\0\0\0\xed\xda\x0c\xed",
+    ],
+    ids=["etcdctl json", "consul", "etcdctl", "gzip", "etcd snapshot"],
+)
+def test_dump_of_another_tool_is_not_called_truncated(transfers, dump):
+    result = transfers.run("--api 3 import -", dump)
+    assert result.err.startswith("nothing was imported, because - is not an export\n")
+    assert "truncated" not in result.err
+    assert "kvd restore" in result.hint
+
+
+@pytest.mark.parametrize("size", [1, 100_000])
+def test_full_temporary_directory_is_named(transfers, monkeypatch, size):
+    def open_full_file(mode, **options):
+        return open("/dev/full", mode, **options)
+
+    monkeypatch.setattr(tempfile, "tempdir", "/scratch")
+    monkeypatch.setattr(tempfile, "TemporaryFile", open_full_file)
+    result = transfers.run("import -", export_file(v2_record("/p/a", b"x" * size)))
+    assert result.err == "cannot copy the input to /scratch: no space left on device\n"
+    assert "TMPDIR" in result.hint
+
+
+def test_rejected_write_must_be_corrected_before_the_import_resumes(transfers):
+    file = export_file(v2_record("/p/a", bytes(1_600_000)), api="3")
+    result = transfers.run("--api 3 import -", file)
+    assert "correct the error and run the command again" in result.err
 
 
 def test_dry_run_reports_outcomes_without_writing(transfers):
@@ -220,7 +301,8 @@ def test_conflict_stops_the_import(transfers):
     result = transfers.run("import - --jobs 1", FILE)
     assert (result.status, result.hint) == (1, "use --overwrite or --skip")
     assert result.out == "1 created, 1 in conflict; 5 in the file\n"
-    assert "run the command again to resume" in result.err
+    assert "add --overwrite or --skip to resume" in result.err
+    assert "again" not in result.err
     assert result.err.endswith("line 3: /p/b already exists with different content\n")
     assert transfers.node("/p/c") is None
 

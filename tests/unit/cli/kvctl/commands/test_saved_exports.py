@@ -70,7 +70,8 @@ def test_export_in_another_encoding_is_rejected(transfers, data, message):
 
 
 @pytest.mark.parametrize(
-    ("pattern", "message"), [(b"x", "line 1: the line is longer"), (b"y\n", "too many")]
+    ("pattern", "message"),
+    [(b"x", "line 1: the line is longer"), (b"y\n", "not an export")],
 )
 def test_import_rejects_endless_input(monkeypatch, pattern, message):
     monkeypatch.setattr(import_file, "LINE_CHARACTERS_MAX", 100_000)

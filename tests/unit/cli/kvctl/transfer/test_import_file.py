@@ -58,6 +58,10 @@ def test_truncated_file_is_invalid():
     ]
 
 
+def test_file_that_ends_inside_its_header_is_called_truncated():
+    assert "truncated" in problems(encode(HEADER)[:30])[-1]
+
+
 def test_wrong_record_count_is_invalid():
     assert problems(HEADER, A, EndMarker(2)) == [
         "the end marker counts 2 keys, but the file has 1"
@@ -65,7 +69,7 @@ def test_wrong_record_count_is_invalid():
 
 
 def test_empty_file_is_invalid():
-    assert problems() == ["line 1: expected the header of an export"]
+    assert problems() == ["the file is empty"]
 
 
 def test_every_invalid_line_is_reported_with_its_number():
@@ -83,7 +87,9 @@ def test_every_invalid_line_is_reported_with_its_number():
 
 def test_missing_header_is_reported_once():
     found = problems(A, B, EndMarker(2))
-    assert found == ["line 1: expected the header of an export on the first line"]
+    assert found == [
+        "line 1: expected the header of an export, as kvctl export writes it"
+    ]
 
 
 def test_key_pa_is_rejected_as_outside_the_exported_directory_p():
