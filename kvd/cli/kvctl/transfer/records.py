@@ -55,6 +55,8 @@ Matches a line whose length is in a few strings, like that of any record.
 
 Parsing a long line of another shape, such as ``[{},{},...]``, would take gigabytes.
 """
+_LEASE_ID: Final = re.compile("(?:-?[0-9a-f]{1,16})?")
+"""A client may choose any signed 64-bit ID. The field is absent without a lease."""
 _NOT_AN_OBJECT: Final = "expected one JSON object per line"
 _INDEX = "index"
 _DIRECTORIES = "directory"
@@ -292,7 +294,7 @@ def _parse_record(document: Mapping[str, object], api: str) -> Record:
         raise MalformedLine(
             'a v3 record must have "value" or "value64": the v3 API has no directories'
         )
-    if not isinstance(lease, str) or not re.fullmatch("[0-9a-f]{0,16}", lease):
+    if not isinstance(lease, str) or not _LEASE_ID.fullmatch(lease):
         raise MalformedLine('the "lease" field must be a hexadecimal lease ID')
     if api == "3" and (ttl is None) is bool(lease):
         raise MalformedLine('a v3 record must have both "ttl" and "lease", or neither')

@@ -125,7 +125,8 @@ class LeaseMirror:
     async def source_ttl(self, lease_id: int) -> int:
         """Return a lease's granted TTL on the source, or 0 if it has expired."""
         found = await self._source.call("lease/timetolive", ID=lease_id)
-        return int(found["grantedTTL"]) if int(found.get("TTL", 0)) > 0 else 0
+        # The remaining TTL is rounded down, so it is 0 in a lease's last second.
+        return 0 if int(found.get("TTL", 0)) < 0 else int(found.get("grantedTTL", 0))
 
     def _schedule_renewal(self, lease_id: int, ttl: int) -> None:
         self._due[lease_id] = self._target.v3.clock.seconds() + ttl / 3

@@ -120,6 +120,32 @@ def test_key_whose_lease_expires_during_the_export_is_skipped(exports):
     assert keys(exports.run()) == []
 
 
+def test_key_is_exported_in_the_last_second_of_its_lease(exports):
+    exports.grant(7, 5)
+    exports.put("a", lease=7)
+    exports.member.advance(4.5)
+    assert [record["ttl"] for record in records(exports.run())] == [0]
+
+
+@pytest.mark.parametrize("lease", [-1, -(2**63), 2**63 - 1])
+def test_export_with_any_lease_id_can_be_imported_and_applied(
+    exports, transfers, lease
+):
+    exports.grant(lease, 50)
+    exports.put(["/a/leased"], lease=lease)
+    exports.put(["/a/plain"])
+    file = exports.run("--prefix=/a/").out.encode()
+    assert transfers.run("--api 3 apply - /b/", file).out == "+ /b/plain\n"
+    assert transfers.run("--api 3 import -", file).out.startswith("2 created")
+    assert transfers.result_of(transfers.v3.range("/a/leased"))[0].lease
+
+
+def test_prefix_in_place_of_the_file_is_rejected(exports, tmp_path):
+    result = exports.run(file=f"{tmp_path}/app/")
+    assert (result.status, "--prefix" in result.err) == (128, True)
+    assert not any(tmp_path.iterdir())
+
+
 def test_marker_of_a_migration_is_not_exported(exports):
     exports.put(["kvctl-move", "z"])
     assert keys(exports.run()) == ["z"]

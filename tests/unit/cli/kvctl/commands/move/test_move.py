@@ -120,7 +120,6 @@ def test_lease_copied_to_the_target_keeps_its_id_and_lives_as_long_as_on_the_sou
 
 
 def test_key_whose_lease_is_renewed_in_its_last_second_is_copied(clusters):
-    """Until then, the source reports a TTL of 0, so the key cannot be written."""
     source, move = clusters.source, clusters.move(3, quiet=2)
     source.result_of(source.side.call("lease/grant", ID=7, TTL=5))
     source.result_of(source.side.call("kv/put", key=b"/session", lease=7))
@@ -133,6 +132,22 @@ def test_key_whose_lease_is_renewed_in_its_last_second_is_copied(clusters):
     clusters.finish(clusters.start(move.run()))
     assert move.is_equal
     assert "/session" in clusters.target.values_by_key()
+
+
+@pytest.mark.parametrize("lease", [7, -7])
+def test_lease_that_is_always_renewed_late_stays_alive_on_the_target(clusters, lease):
+    """The source reports a TTL of 0 in a lease's last second."""
+    source, target = clusters.source, clusters.target
+    source.result_of(source.side.call("lease/grant", ID=lease, TTL=5))
+    mirror = LeaseMirror(source.side, target.side)
+    clusters.finish(clusters.start(mirror.grant(lease)))
+    target.result_of(target.side.call("kv/put", key=b"/session", lease=lease))
+    for _ in range(3):
+        source.result_of(source.side.call("lease/keepalive", ID=lease))
+        source.member.advance(4.2)
+        target.member.advance(3)
+        clusters.finish(clusters.start(mirror.renew_due_leases()))
+    assert (mirror.count, target.values_by_key()) == (1, {"/session": ""})
 
 
 def start_and_sync(clusters, *apis):
