@@ -177,7 +177,48 @@ def test_killed_apply_changes_everything_or_nothing(make_cluster, tmp_path):
     assert found[0].value == b"2"
 
 
-def test_etcd_takes_the_largest_change_and_names_its_limit(newer_etcd, tmp_path):
+def alias_bomb(leaf):
+    levels = (f"a{n + 1}: &a{n + 1} [{f'*a{n}, ' * 9}]" for n in range(20))
+    return "\n".join([f"a0: &a0 {leaf}", *levels])
+
+
+@pytest.mark.parametrize(
+    ("format", "make", "message"),
+    [
+        ("json", None, "larger than 4 MiB"),
+        (
+            "json",
+            lambda: json.dumps({"n" * 2**21: {n: {} for n in range(9999)}}),
+            "64",
+        ),
+        ("yaml", lambda: alias_bomb("[]"), "aliases expand"),
+        ("yaml", lambda: alias_bomb("x" * 2**20), "aliases expand"),
+        ("yaml", lambda: f"a: [{'1,' * 2_000_000}]", "names and values"),
+        ("toml", lambda: "".join(f"{n}{'.a' * 900}=1\n" for n in range(2000)), "parts"),
+    ],
+    ids=["endless", "long name", "aliases", "long aliases", "nodes", "dotted keys"],
+)
+def test_expensive_document_is_rejected_in_little_memory(
+    tmp_path, format, make, message
+):
+    path = tmp_path / "document" if make else Path("/dev/zero")
+    if make:
+        path.write_text(make())
+    limited = ["sh", "-c", 'ulimit -v 262144 && exec "$@"', "sh", *KVCTL]
+    nowhere = f"--endpoints=unix://{tmp_path}/none"
+    done = subprocess.run(
+        [*limited, nowhere, "apply", path, "/app/", "--format", format],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.stderr.startswith("Error: nothing was applied"), done.stderr[-999:]
+    assert (done.returncode, message in done.stderr) == (1, True)
+
+
+def test_etcd_takes_the_largest_change_guards_it_and_names_its_limit(
+    newer_etcd, tmp_path
+):
     servers = cluster(Implementation.ETCD, tmp_path, 1, **{"enable-grpc-gateway": True})
     servers[0].program = str(newer_etcd / "etcd")
     source = tmp_path / "source"
@@ -187,6 +228,9 @@ def test_etcd_takes_the_largest_change_and_names_its_limit(newer_etcd, tmp_path)
         start_all(servers)
         done = json.loads(run_kvctl(*apply).out)
         assert (done["revision"], len(done["changes"])) == (2, 4000)
+        run_kvctl(endpoints(servers), "del", "/app/7")
+        assert run_kvctl(*apply, "--if-revision=2").status == 75
+        assert run_kvctl(*apply, "--if-revision=3").status == 0
         write_source(source, ["large"], "x" * 3_000_000)
         assert "max-request-bytes" in run_kvctl(*apply).err
     finally:
