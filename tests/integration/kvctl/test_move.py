@@ -28,6 +28,7 @@ from tests.support.servers import (
 )
 from tests.support.tls_members import CertificateDirectory
 from tests.support.writers import Writer, fill, revisions, stored_keys
+from tests.unit.cli.kvctl.conftest import run_kvctl
 
 pytestmark = pytest.mark.slow
 
@@ -282,3 +283,35 @@ def test_keys_of_a_protected_etcd_do_not_move_to_an_open_cluster(
         assert call_v3(new, "kv/range", key="c2VjcmV0")["count"] == "1"
     finally:
         kill_all([old])
+
+
+@pytest.mark.parametrize("is_newer", [False, True])
+def test_gateway_that_etcd_itself_rejects_gets_a_hint(newer_etcd, tmp_path, is_newer):
+    """etcd's gateway presents the server's certificate, which is not trusted here."""
+    ours, theirs = (CertificateDirectory(tmp_path / it) for it in ("ours", "theirs"))
+    (server,) = etcd_cluster(tmp_path, 1, newer_etcd if is_newer else None)
+    (port,) = free_ports(1)
+    url = f"https://{HOST}:{port}"
+    server.options["listen-client-urls"] = f"{server.url},{url}"
+    server.options["client-transport-security"] = {
+        "cert-file": theirs.file("server.pem"),
+        "key-file": theirs.file("server.key"),
+        "client-cert-auth": True,
+        "trusted-ca-file": ours.file("ca.pem"),
+    }
+    files = {
+        "cacert": theirs.file("ca.pem"),
+        "cert": ours.file("client-anna.pem"),
+        "key": ours.file("client-anna.key"),
+    }
+    export = ["export", "-", f"--endpoints={url}", "--total-timeout=1s"]
+    export += [f"--{name}={path}" for name, path in files.items()]
+    move = ["move", f"--from={url}", f"--to={server.url}"]
+    move += [f"--from-{name}={path}" for name, path in files.items()]
+    try:
+        start_all([server])
+        for words in [export, move] if is_newer else [export]:
+            result = run_kvctl(*words)
+            assert result.status and "clientAuth" in result.err, result.err
+    finally:
+        kill_all([server])

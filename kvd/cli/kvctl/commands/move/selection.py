@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from http import HTTPStatus
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.commands.move.backlog import Store
@@ -15,6 +15,13 @@ from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store, V2Store, normalize_pref
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import RequestRejected
 from kvd.client.v2 import KeyNotFound
+
+# A 404 shows only that an API is turned off, and not that its store is empty.
+_UNSERVED: Final = {
+    "2": ("the v2 API", "enable-v2"),
+    "3": ("the v3 API through its JSON gateway", "enable-grpc-gateway"),
+}
+"""What a cluster fails to serve, and the option that turns it on, by API version."""
 
 
 class StorePair(NamedTuple):
@@ -42,18 +49,19 @@ async def select_stores(
     hidden = HiddenNames(named)
     if top := context.string_flag("v2-to-v3"):
         top = normalize_prefix(top)
+        tree = V2AsV3Store(source, top, hidden)
+        keys = V3Store(target, leases, top.rstrip("/").encode() + b"/")
+        await _require_api(context, "3", target, keys)
         if not (await source.send(source.v2.get, top)).node.dir:
             raise CommandError(f"move: --v2-to-v3: {top} is not a directory")
-        tree = V2AsV3Store(source, top, hidden)
         await _include_hidden_keys(context, source, tree)
         await _require_named_keys(context, source)
-        keys = V3Store(target, leases, top.rstrip("/").encode() + b"/")
         return {"2": StorePair(tree, keys)}
     only, selected = context.string_flag("only"), {}
     if only != "2":
         selected["3"] = StorePair(V3Store(source, leases), V3Store(target, leases))
-        await _require_api("3", source, selected["3"].source)
-        await _require_api("3", target, selected["3"].target)
+        await _require_api(context, "3", source, selected["3"].source)
+        await _require_api(context, "3", target, selected["3"].target)
     if only != "3" and (trees := await _select_v2(context, source, target, hidden)):
         selected["2"] = trees
     return selected
@@ -70,14 +78,15 @@ async def _select_v2(
     may_skip = not (context.string_flag("only") or context.repeated_flag("hidden"))
     skipping = "migrating only the v3 API, because the {} does not serve the v2 API"
     if may_skip and not await _is_api_served(old):
-        source.report(skipping.format("source"))
+        advice = "if it still has v2 keys, set enable-v2 there"
+        source.report(f"{skipping.format('source')}; {advice}")
         return None
-    await _require_api("2", source, old)
+    await _require_api(context, "2", source, old)
     await _include_hidden_keys(context, source, old)
     if may_skip and not await _is_api_served(new) and not await old.has_keys():
         source.report(f"{skipping.format('target')} and the source has no v2 keys")
         return None
-    await _require_api("2", target, new)
+    await _require_api(context, "2", target, new)
     await _require_named_keys(context, source, target)
     new.lists_hidden = old.lists_hidden and not await why_unlisted(target)
     return StorePair(old, new)
@@ -121,11 +130,22 @@ async def _require_named_keys(context: Context, *clusters: ClusterClients) -> No
             )
 
 
-async def _require_api(api: str, clients: ClusterClients, store: Store) -> None:
+async def _require_api(
+    context: Context, api: str, clients: ClusterClients, store: Store
+) -> None:
     if not await _is_api_served(store):
-        problem = f"move: the {clients.name} does not serve the v{api} API"
-        other = "2" if api == "3" else "3"
-        raise CommandError(f"{problem}; use --only {other} to skip it")
+        interface, option = _UNSERVED[api]
+        hint = (
+            f"check the URL, and restart the {clients.name} with {option} set to true"
+        )
+        if not (context.string_flag("only") or context.string_flag("v2-to-v3")):
+            other = "2" if api == "3" else "3"
+            hint += f"\nonly if no v{api} key is needed, pass --only {other}"
+        raise CommandError(
+            f"move: the {clients.name} does not serve {interface}, so nothing was "
+            "written",
+            hint=hint,
+        )
 
 
 async def _is_api_served(store: Store) -> bool:
