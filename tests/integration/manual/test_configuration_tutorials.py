@@ -1,18 +1,23 @@
-"""The tutorials of ``apply`` and ``render``, with TLS and a user of one prefix."""
+"""The tutorials of ``apply``, ``render`` and ``register``, with TLS and one prefix."""
 
 from __future__ import annotations
 
-import attrs
 import pytest
 
 from tests.integration.conftest import require
 from tests.support.certificates import make_certificates
-from tests.support.pages import File, Line, steps
+from tests.support.pages import Line, steps
 from tests.support.servers import missing_tools
 
 pytestmark = pytest.mark.slow
 
 CONFIGURATION = "docs/tutorials/live-configuration.rst"
+CHAPTERS = (
+    "Apply settings from Git",
+    "Keep a file current",
+    "Promote a change through Git",
+    "Roll back",
+)
 DISCOVERY = "docs/tutorials/service-discovery.rst"
 SECURE, PLAIN = "https://127.0.0.1:2379", "http://127.0.0.1:12379"
 PEER = "http://127.0.0.1:2380"
@@ -38,10 +43,6 @@ ACCOUNTS = (
     ),
     "auth enable",
 )
-SECURE_CLIENT = (
-    f'Client(["{SECURE}"], auth=("hello", "pw"), '
-    'tls=TLS.from_files(ca_file="tls/ca.pem"))'
-)
 
 
 def log_in(reader, user):
@@ -64,12 +65,9 @@ def test_tutorials_work_with_tls_and_a_user_of_one_prefix(reader, newer_etcd, se
     reader.type(Line(f"kvctl {words}", "...\n") for words in ACCOUNTS)
 
     log_in(reader, "web")
-    for chapter in ("Apply settings from Git", "Keep a file current", "Roll back"):
+    for chapter in CHAPTERS:
         reader.follow(steps(CONFIGURATION, chapter))
 
     log_in(reader, "hello")
-    script = next(step for step in steps(DISCOVERY) if isinstance(step, File))
-    text = script.text.replace('Client(["http://127.0.0.1:2379"])', SECURE_CLIENT)
-    reader.do(attrs.evolve(script, text=f"from kvd.client import TLS\n{text}"))
-    reader.run(Line("python serve.py hello-2", "...\n")).wait_for_output("registered")
+    reader.follow(steps(DISCOVERY, "Register any program"))
     reader.follow(steps(DISCOVERY, "Keep nginx's upstream current"))
