@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 from itertools import islice
 
 from bench.tools.clusters import PREFIX, Setup, run_cluster
@@ -44,6 +45,16 @@ def _write_files(trial: Trial) -> None:
         file = trial.directory / "source" / key.removeprefix(PREFIX)
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(value)
+
+
+def _write_document(trial: Trial) -> None:
+    """Write YAML, the slowest format, with ten leaves in each object."""
+    lines = []
+    for number, value in enumerate(islice(trial.keys.values(), trial.items)):
+        if number % 10 == 0:
+            lines.append(f"group{number}:\n")
+        lines.append(f"  name{number}: {json.dumps(value)}\n")
+    (trial.directory / "source.yaml").write_text("".join(lines))
 
 
 def _write_template(trial: Trial) -> None:
@@ -155,5 +166,15 @@ ROWS = [
         ],
         setup=Setup.SOURCE,
         items=3000,
+    ),
+    Row(
+        "kvctl apply --format yaml",
+        [
+            _write_document,
+            Time("kvctl apply source.yaml /{name}/ --format yaml"),
+            Run("etcdctl del --prefix /{name}/", "^{items}$"),
+        ],
+        setup=Setup.SOURCE,
+        items=4000,
     ),
 ]
