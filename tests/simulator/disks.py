@@ -27,6 +27,7 @@ class FaultyDisk(SimulatedDisk):
     :ivar failing_syncs: how many of the next file fsyncs fail with EIO.
     :ivar failing_reads: how many of the next reads fail with EIO.
     :ivar flips: the file, offset and mask of each flipped bit that was not repaired.
+    :ivar has_birth_times: whether files can be told from their copies.
     :ivar is_frozen: whether storage jobs wait until the disk is healed.
     """
 
@@ -36,6 +37,21 @@ class FaultyDisk(SimulatedDisk):
         self.separate = ""
         self.separate_capacity = 1 << 40
         self.is_frozen = False
+        self.has_birth_times = False
+        # By the inode's id(). Each value holds its inode, so that no id() is reused.
+        self._births: dict[int, tuple[int, Inode]] = {}
+
+    def birth_time_ns(self, path: str) -> int:
+        if not (self.has_birth_times and self.exists(path)):
+            return 0
+        inode = self._find_inode(path)
+        if id(inode) not in self._births:
+            self._births[id(inode)] = self._random.randrange(1, 1 << 62), inode
+        return self._births[id(inode)][0]
+
+    def replace_files_by_copies(self) -> None:
+        """Give all files new birth times, as a move to another disk does."""
+        self._births.clear()
 
     def freeze(self) -> None:
         """Make the job in progress, and all later ones, wait."""

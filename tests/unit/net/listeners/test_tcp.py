@@ -70,6 +70,14 @@ def test_large_request_is_read_several_times_in_one_iteration(harness, kind, rea
     assert len(protocol.data) == reads * connection.bufferSize
 
 
+@pytest.mark.parametrize(("size", "is_expected"), [(100, False), (1 << 20, True)])
+def test_more_input_is_expected_only_after_a_full_read(harness, size, is_expected):
+    harness.socket.unread.append(bytes(size))
+    harness.reactor.readable()
+    expected_at = harness.poll_set._after_reading.input_expected_at
+    assert (expected_at == harness.reactor.seconds()) == is_expected
+
+
 def test_all_readable_connections_are_read_in_one_iteration(harness) -> None:
     others = [harness.accept() for _ in range(3)]
     for number, (socket, _, _) in enumerate(others):
@@ -114,6 +122,7 @@ def test_read_time_per_reactor_iteration_is_limited_and_no_connection_is_starved
         [1, 1, 1, 1, 1, 1, 0, 0],
         [1, 1, 1, 1, 1, 1, 1, 1],
     ]
+    assert harness.poll_set._after_reading.input_expected_at > 0
 
 
 def test_a_paused_connection_is_not_read_until_it_is_resumed(harness) -> None:

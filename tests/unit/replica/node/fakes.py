@@ -251,6 +251,7 @@ class FakeTransport:
         self.network, self.member_id = network, member_id
         self.peers: dict[int, tuple[str, ...]] = {}
         self.congested: set[int] = set()
+        self.discards = 0
         self.undialable: set[int] = set()  # peers that only connect to this member
 
     def send(self, messages):
@@ -265,6 +266,9 @@ class FakeTransport:
 
     def set_peers(self, peer_urls):
         self.peers = peer_urls
+
+    def discard_lost_messages(self):
+        self.discards += 1
 
     def compare_histories(self):
         pass
@@ -320,6 +324,7 @@ class FakeMember:
         )
         self.link = FakeTransport(cluster.network, self.member_id)
         after_reading = AfterReading(cluster.clock)
+        self.admission = AdmissionControl(cluster.clock, after_reading, Config())
         self.disk.reserve_bytes = self.settings.get("disk_reserve_bytes", 64 << 20)
         context = NodeContext(
             settings=NodeSettings(
@@ -339,7 +344,7 @@ class FakeMember:
             transport=self.link,
             clock=cluster.clock,
             after_reading=after_reading,
-            admission=AdmissionControl(cluster.clock, after_reading, Config()),
+            admission=self.admission,
             wall_time_ns=lambda: int((1_700_000_000 + cluster.clock.seconds()) * 1e9),
         )
         self.node = Node(

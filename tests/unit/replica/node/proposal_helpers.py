@@ -16,6 +16,7 @@ def make_tracker(pending_max: int = 10, bytes_max: int = 100) -> ProposalTracker
         sequence_start=100,
         pending_max=pending_max,
         bytes_max=bytes_max,
+        on_withdrawn_late=lambda: None,
     )
 
 
