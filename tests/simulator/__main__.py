@@ -22,9 +22,11 @@ import attrs
 from twisted.logger import globalLogBeginner
 
 from tests.simulator.faults import (
+    COPIED,
     FAILOVER_FAULTS,
     FORCED,
     GOING_BACK,
+    MOVED,
     NAMES,
     STALL_FAULTS,
 )
@@ -36,6 +38,8 @@ COUNTED = (
     *TRIGGERS,
     *FORCED,
     GOING_BACK,
+    COPIED,
+    MOVED,
     "survivor_returned",
     *FAILOVER_FAULTS,
     *STALL_FAULTS,

@@ -37,9 +37,13 @@ class EventLog:
 
     Every member that is registered with :meth:`follow` must publish the same complete
     sequence, even across restarts and snapshots.
+
+    :ivar expects_copies: whether the index may be bumped at any time, and not just at
+        the start of a restored cluster.
     """
 
     def __init__(self) -> None:
+        self.expects_copies = False
         self.events: list[Event] = []
         self.indexes: list[int] = []
         self._keys: defaultdict[str, list[tuple[int, str | None]]] = defaultdict(list)
@@ -59,10 +63,11 @@ class EventLog:
         def on_event(event: Event | None) -> None:
             nonlocal position, is_bumped
             if event is None:
-                if is_bumped or v2.index < BUMPED_MIN:
+                if (is_bumped and not self.expects_copies) or v2.index < BUMPED_MIN:
                     raise Violated(f"{name} dropped a watcher that takes everything")
-                is_bumped, position = True, bisect_left(self.indexes, BUMPED_MIN)
-                watch(v2.oldest_watchable_index)
+                oldest = v2.oldest_watchable_index
+                is_bumped, position = True, bisect_left(self.indexes, oldest)
+                watch(oldest)
                 return
             if position == len(self.events):
                 self._add(event, name)

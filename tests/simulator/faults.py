@@ -384,6 +384,15 @@ class Nemesis:
         self._random.choice((self._cluster.kill, self._cluster.power_cut))(machine)
         return no_undo if machine.disk.flip_bit(self._random) else None
 
+    def fault_move_files(self) -> Undo | None:
+        """Kill a member, and restart it on a complete copy of its files."""
+        machine = self._pick_leader_or_random()
+        if machine is None:
+            return None
+        self._cluster.kill(machine)
+        machine.disk.replace_files_by_copies()
+        return no_undo
+
     def fault_disk_full(self) -> Undo | None:
         machine = self._pick_leader_or_random()
         if machine is None:
@@ -462,6 +471,9 @@ class Nemesis:
     def fault_restore_everywhere(self) -> Undo | None:
         return no_undo if self.operator.restore_everywhere() else None
 
+    def fault_restore_copies(self) -> Undo | None:
+        return no_undo if self.operator.restore_copies() else None
+
     def fault_restore_majority(self) -> Undo | None:
         return no_undo if self.operator.restore_majority() else None
 
@@ -471,6 +483,12 @@ FORCED = ("force_survivor", "force_by_mistake", "force_backup", "restore_everywh
 
 GOING_BACK = "restore_majority"
 """The fault that forks a cluster without a revision bump. It replaces ``FORCED``."""
+
+COPIED = "restore_copies"
+"""The fault that puts older files of all members back. It replaces ``FORCED`` too."""
+
+MOVED = "move_files"
+"""A fault that only the seeds with ``COPIED`` have, since their disks notice copies."""
 
 FAILOVER_FAULTS = ("false_alarm", "late_forwards")
 """Faults that a third of the seeds have in addition to those that they draw."""
@@ -483,7 +501,7 @@ NAMES = tuple(
     for name in vars(Nemesis)
     if name.startswith("fault_")
     and name.removeprefix("fault_")
-    not in {*FORCED, GOING_BACK, *FAILOVER_FAULTS, *STALL_FAULTS}
+    not in {*FORCED, GOING_BACK, COPIED, MOVED, *FAILOVER_FAULTS, *STALL_FAULTS}
 )
 
 SINGLE_MEMBER_FAULTS = tuple(

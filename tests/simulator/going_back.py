@@ -34,6 +34,18 @@ def _has_recorded_commit(cluster: CheckedCluster, member_id: int, after: int) ->
     return cluster.invariants.logs[member_id].hard_state.commit > after
 
 
+def settled_members(cluster: CheckedCluster, leader: CheckedRun) -> list[CheckedRun]:
+    """Return the running members whose logs end with the leader's configuration."""
+    return [
+        run
+        for run in cluster.serving()
+        if run.raft.configuration == leader.raft.configuration
+        and run.raft.is_member(run.member_id)
+        and not run.raft.has_unapplied_config_change
+        and not run.machine.disk.flips
+    ]
+
+
 class DiskCopies:
     """
     Copies of the disks of some voters, all taken at one instant.
@@ -72,7 +84,7 @@ class MajorityRestore:
             return False
         survivors = [
             run.machine
-            for run in self._settled_members(leader)
+            for run in settled_members(cluster, leader)
             if run.member_id not in copies.disks
             and _has_recorded_commit(cluster, run.member_id, after=copies.last_index)
         ]
@@ -86,20 +98,10 @@ class MajorityRestore:
         branch.start_all(within_seconds=0.5)
         return True
 
-    def _settled_members(self, leader: CheckedRun) -> list[CheckedRun]:
-        """Return the running members whose logs end with the leader's configuration."""
-        return [
-            run
-            for run in self._cluster.serving()
-            if run.raft.configuration == leader.raft.configuration
-            and run.raft.is_member(run.member_id)
-            and not run.raft.has_unapplied_config_change
-            and not run.machine.disk.flips
-        ]
-
     def _copy_disks(self, leader: CheckedRun) -> DiskCopies | None:
         configuration = leader.raft.configuration
-        voters = [run for run in self._settled_members(leader) if run.raft.is_voter]
+        settled = settled_members(self._cluster, leader)
+        voters = [run for run in settled if run.raft.is_voter]
         least = majority(len(configuration.voters))
         most = min(len(voters), len(configuration.voters | configuration.learners) - 1)
         if most < least:

@@ -67,10 +67,12 @@ class V3History:
     """
     All v3 changes by revision, which every member must apply and publish identically.
 
+    :ivar expects_copies: whether the revision may be bumped at any time.
     :ivar first: the first revision whose changes are known.
     """
 
     def __init__(self) -> None:
+        self.expects_copies = False
         self.first = 2
         self._base: State = {}  # the state before revision ``first``
         self.changes: dict[int, list[bytes]] = {}
@@ -133,7 +135,8 @@ class V3History:
         A forced start that fails after saving its bump is repeated, and bumps again.
         """
         is_recovering = self.last < BUMPED_MIN or self.changes.get(self.last) == []
-        return is_recovering and revision >= max(BUMPED_MIN, self.last + 1)
+        may_bump = is_recovering or self.expects_copies
+        return may_bump and revision >= max(BUMPED_MIN, self.last + 1)
 
     def _start_at_compaction(self, v3: V3) -> None:
         """Start the history at the compacted revision of a restored cluster."""
