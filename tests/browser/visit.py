@@ -23,7 +23,7 @@ from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
 WAIT_MS = round(WAIT_TIMEOUT_SECONDS * 1000)
 V3_READS = re.compile(
-    r"/v3/(kv/range|watch|lease/(leases|timetolive)|auth/authenticate)$"
+    r"/v3/(kv/range|kvd/changes|watch|lease/(leases|timetolive)|auth/authenticate)$"
 )
 
 # The UI looks for v2 paths that need not exist, such as the parents of a new key.

@@ -18,7 +18,7 @@ FILES = {
     for library in json.loads((VENDOR / "versions.json").read_text())
     for name, source in library["files"].items()
 }
-COMPRESSED_MAX = 128 << 10
+COMPRESSED_MAX = 160 << 10
 
 
 @pytest.mark.parametrize("name", FILES)

@@ -3,41 +3,26 @@
 import { binaryOf, snapshotOf } from "../lib/bytes.js";
 import { isPrefix } from "../lib/paths.js";
 import { useMemo, useState, useTimer } from "../lib/preact.js";
-import { watchV3 } from "./gateway.js";
-import { ApiError } from "./http.js";
+import { listChanges } from "./changes.js";
 import { entrySource } from "./keys.js";
 import { useLastData, useQuery } from "./query.js";
 import { hasLostQuorum } from "./session.js";
-import { readKey } from "./v3.js";
 import { REPLAYED, useWatch } from "./watch.js";
 
 /** How many changes of a key are shown. */
 export const HISTORY_MAX = 50;
 
-const READS_PER_STEP = 5;
 // A walk pauses after this many bytes of values, until the user requests more.
 const WALK_BYTES = 2_000_000;
 const RENDER_MS = 100;
 const NO_HISTORY = { index: 0, versions: [], state: "complete" };
 
-/** Return the revisions of a key's deletions, which no range request can find. */
-async function readDeletions(path, after, context) {
-  const create = {
-    key: btoa(binaryOf(path)),
-    start_revision: after + 1,
-    filters: ["NOPUT"],
-  };
-  const requests = [{ create_request: create }, { progress_request: {} }];
-  const revisions = [];
-  for await (const response of watchV3(requests, context)) {
-    const { events, created, compact_revision: compacted } = response;
-    if (Number(compacted)) return readDeletions(path, Number(compacted) - 1, context);
-    const isProgressReport = !events && !created;
-    if (isProgressReport) return revisions;
-    for (const { kv } of events ?? []) revisions.push(Number(kv.mod_revision));
-  }
-  throw new ApiError(0, "no-response", "The member closed the connection.");
-}
+const toVersion = ({ index, kv, stamp }) => ({
+  index,
+  stamp,
+  version: kv?.version,
+  after: kv && snapshotOf(kv.binary, { withBytes: true }),
+});
 
 /** Collects a v3 key's versions, newest first, until it reaches an earlier walk. */
 class HistoryWalk {
@@ -46,9 +31,10 @@ class HistoryWalk {
   state = "reading";
   /** The store's revision when the walk started. */
   index;
+  /** The revision of the compaction that ended the walk, or 0. */
+  compacted = 0;
   #path;
   #earlier;
-  #deletions;
   #bytesLeft = WALK_BYTES;
 
   constructor(path, earlier) {
@@ -66,50 +52,60 @@ class HistoryWalk {
     }));
   }
 
-  /** Read one more version. A step that fails can be repeated. */
+  /** Read one more page of versions. A step that fails can be repeated. */
   async step(context) {
-    try {
-      const version = await this.#readPreviousVersion(context);
-      const isNew = version.index > this.#earlier.index;
-      if (isNew) this.versions.push(version);
+    const { changes, index, compacted, next } = await this.#readPage(context);
+    if (this.#earlier !== NO_HISTORY && this.#earlier.index < compacted) {
+      // The compaction may have left a gap between the two walks, so start over.
+      this.#earlier = NO_HISTORY;
+      this.versions = [];
+      return;
+    }
+    if (!this.versions.length) this.index = index;
+    for (const version of changes.map(toVersion)) {
+      this.versions.push(version);
       this.#bytesLeft -= version.after?.size ?? 0;
-      if (!isNew || this.versions.length > HISTORY_MAX) this.#finish(this.#earlier);
-      else if (this.#bytesLeft <= 0) this.#finish({ versions: [], state: "paused" });
-    } catch (error) {
-      if (error.code !== "compacted") throw error;
-      this.#finish(NO_HISTORY);
+    }
+    if (!next || this.versions.length > HISTORY_MAX) {
+      const isFirstWalk = this.#earlier === NO_HISTORY;
+      this.#finish(isFirstWalk ? { ...NO_HISTORY, compacted } : this.#earlier);
+    } else if (this.#bytesLeft <= 0) {
+      this.#finish({ versions: [], state: "paused" });
     }
   }
 
   /** Continue a paused walk. */
   resume() {
     this.#bytesLeft = WALK_BYTES;
-    // The deletions were read only as far back as the earlier walk.
-    this.#deletions = undefined;
     this.state = "reading";
   }
 
-  async #readPreviousVersion(context) {
+  async #readPage(context) {
+    const key = btoa(binaryOf(this.#path));
     const oldest = this.versions.at(-1);
-    const revision = oldest && oldest.index - 1;
-    const { kv, index } = await readKey(this.#path, { revision }, context);
-    if (!oldest) this.index = index;
-    if (kv) {
-      const after = snapshotOf(kv.binary, { withBytes: true });
-      return { index: kv.modified, version: kv.version, after };
-    }
-    this.#deletions ??= await readDeletions(this.#path, this.#earlier.index, context);
-    return {
-      index: this.#deletions.findLast((deleted) => deleted <= (revision ?? index)),
+    const request = {
+      key,
+      min_revision: this.#earlier.index + 1,
+      max_revision: oldest && oldest.index - 1,
+      limit: HISTORY_MAX + 1 - this.versions.length,
     };
+    try {
+      return await listChanges(request, context);
+    } catch (error) {
+      if (error.code !== "compacted") throw error;
+      // A request without a limit lists nothing, but names the compacted revision.
+      return listChanges({ key }, context);
+    }
   }
 
-  /** Append the `versions` that precede this walk's, and adopt their `state`. */
-  #finish({ versions, state }) {
+  /** Append the `versions` that precede this walk's, and adopt the rest. */
+  #finish({ versions, state, compacted = 0 }) {
     // The additional version is the previous value of the oldest change.
     this.versions = [...this.versions, ...versions].slice(0, HISTORY_MAX + 1);
     this.#earlier = NO_HISTORY;
-    this.state = this.versions.length > HISTORY_MAX ? "complete" : state;
+    const isFull = this.versions.length > HISTORY_MAX;
+    this.state = isFull ? "complete" : state;
+    this.compacted = isFull ? 0 : compacted;
   }
 }
 
@@ -120,13 +116,7 @@ const historySource = ({ path, modified, index }) => ({
   async load(context, previous) {
     const isResuming = previous?.state === "reading";
     const walk = isResuming ? previous : new HistoryWalk(path, previous ?? NO_HISTORY);
-    for (
-      let reads = 0;
-      reads < READS_PER_STEP && walk.state === "reading";
-      reads += 1
-    ) {
-      await walk.step(context);
-    }
+    await walk.step(context);
     return walk;
   },
 });
@@ -135,7 +125,8 @@ const historySource = ({ path, modified, index }) => ({
  * Keep the Entry at a path current. Returns `{entry, query, history, readWithQuorum}`.
  *
  * `history` is `{changes, isComplete, error}`, with `loadOlder` if it has paused at
- * large values. v2 keeps no history of a key, so its changes are those of its `watch`.
+ * large values, and with the revision that was `compacted` if it ends there. v2 keeps
+ * no history of a key, so its changes are those of its `watch`.
  * Without a live watch, the entry is polled.
  */
 export function useEntry(root, path) {
@@ -181,6 +172,7 @@ export function useEntry(root, path) {
       ? {
           changes: walk?.changes ?? [],
           isComplete: walk?.state === "complete",
+          compacted: walk?.compacted,
           error,
           loadOlder: walk?.state === "paused" && loadOlder,
         }

@@ -29,8 +29,8 @@ export const EDITING_ENDED =
 /** What a form says if the outcome of its write is unknown. */
 export const OUTCOME_UNKNOWN = "The change may or may not have been applied.";
 
-// No data arrives while a value is uploaded, which can take long on a slow link.
-const CONTEXT = { silenceMs: 60_000 };
+/** For writes. No data arrives during an upload, which is long on a slow link. */
+export const WRITE_CONTEXT = { silenceMs: 60_000 };
 const FORM = { "Content-Type": "application/x-www-form-urlencoded" };
 const NOT_EMPTY = "This directory has hidden or new keys. Cancel, or delete them too.";
 
@@ -38,7 +38,7 @@ async function writeV2(method, path, params, body) {
   const response = await requestV2(
     path,
     { method, params, body, headers: FORM },
-    CONTEXT,
+    WRITE_CONTEXT,
   );
   // A proxy's login page can also have status 200.
   await response.json();
@@ -46,7 +46,7 @@ async function writeV2(method, path, params, body) {
 
 async function transact(compare, operation) {
   const message = { compare: [{ target: "MOD", ...compare }], success: [operation] };
-  const { succeeded } = await callV3("kv/txn", message, CONTEXT);
+  const { succeeded } = await callV3("kv/txn", message, WRITE_CONTEXT);
   if (!succeeded) throw new ApiError(412, "conflict", "The comparison failed.");
 }
 
@@ -70,7 +70,7 @@ async function leaseFields({ base, ttl }) {
   if (ttl === null && base?.lease) return { ignore_lease: true };
   if (!ttl) return {};
   try {
-    const { ID } = await callV3("lease/grant", { TTL: String(ttl) }, CONTEXT);
+    const { ID } = await callV3("lease/grant", { TTL: String(ttl) }, WRITE_CONTEXT);
     return { lease: ID };
   } catch (error) {
     throw new ApiError(error.status, "not-sent", `Nothing was saved. ${error.message}`);
@@ -79,8 +79,12 @@ async function leaseFields({ base, ttl }) {
 
 /** Revoke a new lease, unless the write that seemed to fail has attached its key. */
 async function revokeIfUnused(lease) {
-  const { keys } = await callV3("lease/timetolive", { ID: lease, keys: true }, CONTEXT);
-  if (!keys?.length) await callV3("lease/revoke", { ID: lease }, CONTEXT);
+  const { keys } = await callV3(
+    "lease/timetolive",
+    { ID: lease, keys: true },
+    WRITE_CONTEXT,
+  );
+  if (!keys?.length) await callV3("lease/revoke", { ID: lease }, WRITE_CONTEXT);
 }
 
 async function putV3(write) {
@@ -105,11 +109,11 @@ const isEmpty = ({ keys, directories }) => keys + directories === 0;
 
 /** Return whether a v2 directory has outgrown its `shown` contents, or become a key. */
 async function hasChanged(path, shown) {
-  const now = await countContents(path, CONTEXT);
+  const now = await countContents(path, WRITE_CONTEXT);
   if (now.keys > shown.keys || now.directories > shown.directories) return true;
   if (!isEmpty(now)) return false;
   // The request that deletes a directory would also delete a key at its path.
-  return (await stores.v2.readEntry(path, {}, CONTEXT)).kind === "key";
+  return (await stores.v2.readEntry(path, {}, WRITE_CONTEXT)).kind === "key";
 }
 
 async function checkContents(path, shown) {
@@ -136,7 +140,7 @@ function deleteV3({ kind, path, index, modified }, isForced) {
   const key = binaryOf(path);
   const range =
     kind === "directory" ? rangeFields(prefixRange(key)) : { key: btoa(key) };
-  if (isForced) return callV3("kv/deleterange", range, CONTEXT);
+  if (isForced) return callV3("kv/deleterange", range, WRITE_CONTEXT);
   const condition =
     kind === "directory"
       ? { result: "LESS", mod_revision: String(index + 1) }
@@ -144,7 +148,8 @@ function deleteV3({ kind, path, index, modified }, isForced) {
   return transact({ ...range, ...condition }, { request_delete_range: range });
 }
 
-function outcomeOf({ status, code, message }) {
+/** Return the Outcome of a write that has thrown this ApiError. */
+export function outcomeOf({ status, code, message }) {
   if (code === "not-empty") return { state: "conflict", message: NOT_EMPTY };
   if (code === "conflict" || code === "not-found") return { state: "conflict" };
   // A timeout, or a proxy's error, can follow a write that the cluster has applied.

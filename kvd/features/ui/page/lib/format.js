@@ -6,6 +6,7 @@ const dateAndTime = new Intl.DateTimeFormat("en-GB", {
   timeStyle: "short",
 });
 const dayAndMonth = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "long" });
+const fullDate = new Intl.DateTimeFormat("en-GB", { dateStyle: "long" });
 const BYTE_UNITS = ["kB", "MB", "GB", "TB"];
 
 // How far the member's clock is ahead of the browser's.
@@ -26,6 +27,8 @@ export const clamp = (value, min, max) => Math.max(min, Math.min(max, value));
 export const capitalize = (word) => word[0].toUpperCase() + word.slice(1);
 
 const isToday = (ms) => new Date(ms).toDateString() === new Date().toDateString();
+
+const isThisYear = (ms) => new Date(ms).getFullYear() === new Date().getFullYear();
 
 /** Formatters. A missing value gives "", and times are in the browser's time zone. */
 export const format = {
@@ -69,10 +72,11 @@ export const format = {
   /** "20:21:07" */
   clock: (ms) => (ms == null ? "" : timeOfDay.format(ms)),
 
-  /** "20:21:07" today, and "11 December, 20:21:07" on other days. */
+  /** "20:21:07" today, "11 December, 20:21:07" this year, or else with the year. */
   moment(ms) {
     if (ms == null || isToday(ms)) return format.clock(ms);
-    return `${dayAndMonth.format(ms)}, ${format.clock(ms)}`;
+    const date = isThisYear(ms) ? dayAndMonth : fullDate;
+    return `${date.format(ms)}, ${format.clock(ms)}`;
   },
 
   /** Like `moment`, without the seconds. */

@@ -4,8 +4,10 @@ import { capitalize } from "../../lib/format.js";
 import { link, navigate, topOf } from "../../lib/paths.js";
 import { html, useLayoutEffect, useState, useTimer } from "../../lib/preact.js";
 import { ChoiceLink, Icon } from "../../widgets/controls.js";
+import { NameInput } from "../../widgets/name-input.js";
 
 const TYPING_MS = 400;
+const NO_KINDS = "none"; // A URL omits empty parameters.
 
 // The kinds of change, by effect rather than action. In v3, an expiry is a deletion.
 const KINDS = {
@@ -20,7 +22,7 @@ const KINDS = {
  * a `root`, `below` is in v2, where it ends in a whole name unless it is `partial`.
  */
 export function readFilter(route) {
-  const { below, kinds = "", at, key, partial } = route.params;
+  const { below, kinds, at, key, partial } = route.params;
   const impliedRoot = below === undefined ? route.root : "v2";
   const root = Object.hasOwn(KINDS, route.params.root)
     ? route.params.root
@@ -28,7 +30,7 @@ export function readFilter(route) {
   return {
     root,
     below: below ?? topOf(root),
-    kinds: kinds.split(",").filter((kind) => KINDS[root].includes(kind)),
+    kinds: kinds ? kinds.split(",").filter((kind) => KINDS[root].includes(kind)) : null,
     at: Number(at) || null,
     key,
     isPartial: Boolean(partial),
@@ -36,22 +38,18 @@ export function readFilter(route) {
 }
 
 /** Return the shortest link that `readFilter` parses into this filter. */
-export const filterLink = ({
-  root,
-  below = topOf(root),
-  kinds = [],
-  at,
-  key,
-  isPartial,
-}) =>
+export const filterLink = ({ root, below = topOf(root), kinds, at, key, isPartial }) =>
   link.events({
     root: root === "v2" && below !== "/" ? null : root,
     below: below === topOf(root) ? null : below,
-    kinds: kinds.join(),
+    kinds: kinds && (kinds.join() || NO_KINDS),
     partial: root === "v2" && isPartial,
     at,
     key: at && key,
   });
+
+/** Return whether a filter shows the changes of a kind. */
+export const showsKind = ({ kinds }, kind) => !kinds || kinds.includes(kind);
 
 const applyFilter = (filter) =>
   navigate(filterLink({ ...filter, at: null }), { replace: true });
@@ -64,20 +62,18 @@ function PathFilter({ filter }) {
     () => applyFilter({ ...filter, below, isPartial: true }),
     TYPING_MS,
   );
-  const onInput = (event) => {
-    setText(event.target.value);
+  const onChange = (typed) => {
+    setText(typed);
     typingTimer.restart();
   };
   return html`
     <label class="field">
       <${Icon} name="sieve" />
-      <input
-        value=${text}
+      <${NameInput}
+        name=${text}
         placeholder="Key or prefix"
         aria-label="Key or prefix"
-        autocomplete="off"
-        spellcheck=${false}
-        onInput=${onInput}
+        onChange=${onChange}
       />
     </label>`;
 }
@@ -93,12 +89,12 @@ function RootFilter({ filter, roots }) {
 
 function KindFilter({ filter }) {
   const allKinds = KINDS[filter.root];
-  const isShown = (kind) => !filter.kinds.length || filter.kinds.includes(kind);
+  const isShown = (kind) => showsKind(filter, kind);
   const toggle = (toggled) => {
     const kinds = allKinds.filter((kind) =>
       kind === toggled ? !isShown(kind) : isShown(kind),
     );
-    applyFilter({ ...filter, kinds: kinds.length === allKinds.length ? [] : kinds });
+    applyFilter({ ...filter, kinds: kinds.length === allKinds.length ? null : kinds });
   };
   const renderKind = (kind) => html`
     <label>

@@ -15,8 +15,10 @@ import {
 } from "../../lib/preact.js";
 import { Button, Icon } from "../../widgets/controls.js";
 import { useShortcuts } from "../../widgets/keyboard.js";
+import { Name } from "../../widgets/name.js";
 import { Failure, ReadablePaths, WatchNotice } from "../../widgets/status.js";
-import { EventFilters, filterLink, readFilter } from "./filters.js";
+import { UndoDialog } from "../../widgets/undo.js";
+import { EventFilters, filterLink, readFilter, showsKind } from "./filters.js";
 import { ChangeList, scrollByRows, scrollToRow } from "./list.js";
 import { EventRate, EventsSidebar, RateChart } from "./summary.js";
 
@@ -30,6 +32,8 @@ const EARLIER_FACTOR = 5;
 class EventLog {
   /** The `rows`, newest first, and their `total`, which includes dropped ones. */
   snapshot = { rows: [], total: 0 };
+  /** How many of the rows are changes that happened after the log was opened. */
+  liveTotal = 0;
   rate = new EventRate();
   /** When the log stopped, because more rows would push out the linked one. */
   finishedAt = null;
@@ -43,7 +47,7 @@ class EventLog {
   }
 
   addChange(change) {
-    const { kinds, at } = this.#filter;
+    const { at } = this.#filter;
     const isNew = change.index > this.#openedIndex;
     if (isNew) this.rate.countEvent();
     const count = this.snapshot.total + this.#unpublished.length;
@@ -54,7 +58,8 @@ class EventLog {
         index: change.index,
         note: "Resume to see later changes",
       });
-    } else if (!kinds.length || kinds.includes(change.kind)) {
+    } else if (showsKind(this.#filter, change.kind)) {
+      if (isNew) this.liveTotal += 1;
       this.#unpublished.push({ ...change, time: isNew ? memberTime() : null });
     }
   }
@@ -146,6 +151,15 @@ function useLinkedRow({ log, filter: { at, key }, rows, scrollerRef }, setExpand
   }, [position]);
 }
 
+/** Keep the page from saying "Live" while the list `isHoldingBack` new events. */
+function useReportedPause(isHoldingBack) {
+  const status = useMemo(
+    () => (isHoldingBack ? { state: "paused", currentAt: Date.now() } : undefined),
+    [isHoldingBack],
+  );
+  useReportedStatus(status);
+}
+
 /**
  * Hold the rows still while the user reads them. `list` has the props of ChangeList.
  */
@@ -184,7 +198,10 @@ function usePausableList(log, filter) {
     onPointerMove,
     onScrolled: setScrolled,
   };
-  return { list, isPaused, unseen: log.snapshot.total - total, pause, resume };
+  // A list with a linked row grows, but above the rows that are in view.
+  const unseen = filter.at ? log.liveTotal : log.snapshot.total - total;
+  useReportedPause(isPaused && unseen > 0);
+  return { list, isPaused, unseen, pause, resume };
 }
 
 function PauseButton({ isPaused, unseen, pause, resume }) {
@@ -197,7 +214,8 @@ function PauseButton({ isPaused, unseen, pause, resume }) {
     <//>`;
 }
 
-function WatchStatus({ root, log, watch }) {
+function WatchStatus({ filter, log, watch }) {
+  const { root } = filter;
   if (watch.error?.code === "forbidden") {
     const linkTo = (below) => filterLink({ root, below });
     return html`
@@ -209,15 +227,22 @@ function WatchStatus({ root, log, watch }) {
   if (watch.state !== "live" && !log.finishedAt) {
     return html`<${WatchNotice} watch=${watch} />`;
   }
+  if (filter.kinds?.length === 0) {
+    return html`<p class="apart dim">No event type is selected.</p>`;
+  }
   if (log.snapshot.total) return null;
+  const place = filter.below
+    ? html`under <span class="mono"><${Name} text=${filter.below} /></span>`
+    : "here";
   return html`
     <p class="apart dim">
-      No recent changes here. New changes appear as they happen.
+      No recent changes ${place}. New changes appear as they happen.
     </p>`;
 }
 
-function Events({ route, me }) {
+function Events({ route, me, canEdit }) {
   const filter = readFilter(route);
+  const [reviewed, setReviewed] = useState(null);
   const [replayed, setReplayed] = useState(REPLAYED);
   const { log, watch } = useEventLog(filter, replayed);
   const { list, ...pausing } = usePausableList(log, filter);
@@ -230,6 +255,12 @@ function Events({ route, me }) {
     pausing.resume();
     setReplayed(replayed * EARLIER_FACTOR);
   };
+  const undoDialog = html`
+    <${UndoDialog}
+      revision=${reviewed}
+      canEdit=${canEdit}
+      onClose=${() => setReviewed(null)}
+    />`;
   return html`
     <main class="screen" id="events" aria-label="Events">
       <div class="stream">
@@ -240,10 +271,16 @@ function Events({ route, me }) {
           <${PauseButton} ...${pausing} />
         </div>
         <${RateChart} rate=${log.rate} isLive=${watch.state === "live"} />
-        <${ChangeList} root=${filter.root} ...${list} />
-        <${WatchStatus} root=${filter.root} log=${log} watch=${watch} />
+        <${ChangeList}
+          root=${filter.root}
+          below=${filter.below}
+          onUndo=${canEdit && filter.root === "v3" && setReviewed}
+          ...${list}
+        />
+        <${WatchStatus} filter=${filter} log=${log} watch=${watch} />
       </div>
       <${EventsSidebar} filter=${filter} rows=${list.rows} />
+      ${reviewed && undoDialog}
     </main>`;
 }
 

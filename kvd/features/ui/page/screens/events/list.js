@@ -1,13 +1,15 @@
 // The list of events. A row is a Change, or has a `note` about a gap.
 
+import { useStamps } from "../../data/changes.js";
 import { isOmitted } from "../../lib/bytes.js";
 import { capitalize, clamp, format } from "../../lib/format.js";
 import { diffValues } from "../../lib/lines.js";
-import { nameText } from "../../lib/names.js";
 import { INDEX_TERMS, link } from "../../lib/paths.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../../lib/preact.js";
 import { keyHandler, useShortcuts } from "../../widgets/keyboard.js";
-import { Name } from "../../widgets/name.js";
+import { ClippedName, Name } from "../../widgets/name.js";
+import { CAUSES, StampText } from "../../widgets/stamp.js";
+import { UndoButton } from "../../widgets/undo.js";
 import { Diff } from "../../widgets/value.js";
 import { rowPadding, useVirtualList } from "../../widgets/virtual-list.js";
 
@@ -30,7 +32,7 @@ export function scrollByRows(scroller, count) {
   scroller.scrollTop += count * ROW_PX;
 }
 
-function formatReceived(ms) {
+function formatTime(ms) {
   const fraction = String(ms % 1000).padStart(3, "0");
   return format.when(ms).replace(/:..:..$/, `$&.${fraction}`);
 }
@@ -64,25 +66,37 @@ function renderSummary({ dir, before, after }) {
 const Cell = ({ children, ...attributes }) =>
   html`<span role="gridcell" ...${attributes}>${children}</span>`;
 
-function renderCells(row) {
-  const { note, time, index, action, kind, path, ttl } = row;
-  if (note) return html`<${Cell} class="note">${note}<//>`;
-  const isRemoval = kind === "deleted" || kind === "expired";
-  return html`
-    <${Cell} class="dim" title=${format.moment(time)}>
-      ${time ? formatReceived(time) : "earlier"}
-    <//>
-    <${Cell} class="dim">${format.number(index)}<//>
-    <${Cell} class="act">${action}<//>
-    <${Cell} class=${isRemoval && "end"} title=${nameText(path)}>
-      <${Name} text=${path} />
-    <//>
-    <${Cell}>${renderSummary(row)}<//>
-    <${Cell} class="dim num">${format.duration(ttl)}<//>`;
+/** The time of a change's Stamp, or else the time at which the page received it. */
+function TimeCell({ received, stamp }) {
+  if (!stamp && !received) return html`<${Cell} class="dim">earlier<//>`;
+  const time = stamp?.time ?? received;
+  const title = (stamp ? "" : "Received at ") + format.moment(time);
+  return html`<${Cell} class="dim" title=${title}>${formatTime(time)}<//>`;
 }
 
-function Row({ row, position, isCurrent, isExpanded, onClick, children }) {
-  const cells = useMemo(() => renderCells(row), [row]);
+function UserCell({ stamp }) {
+  if (!stamp?.user) return html`<${Cell} class="dim">${CAUSES[stamp?.cause]}<//>`;
+  return html`<${Cell}><${ClippedName} text=${stamp.user} /><//>`;
+}
+
+function renderCells(row, stamp) {
+  const { root, note, time, index, action, kind, path, ttl } = row;
+  if (note) return html`<${Cell} class="note">${note}<//>`;
+  const isRemoval = kind === "deleted" || kind === "expired";
+  const ttlCell = html`<${Cell} class="dim num">${format.duration(ttl)}<//>`;
+  return html`
+    <${TimeCell} received=${time} stamp=${stamp} />
+    <${Cell} class="dim">${format.number(index)}<//>
+    <${Cell} class="act">${action}<//>
+    <${Cell} class=${isRemoval && "end"}>
+      <${ClippedName} text=${path} cutsStart />
+    <//>
+    <${Cell}>${renderSummary(row)}<//>
+    ${root === "v3" ? html`<${UserCell} stamp=${stamp} />` : ttlCell}`;
+}
+
+function Row({ row, stamp, position, isCurrent, isExpanded, onClick, children }) {
+  const cells = useMemo(() => renderCells(row, stamp), [row, stamp]);
   return html`
     <div
       id=${isCurrent ? CURRENT_ROW_ID : null}
@@ -112,8 +126,9 @@ function FullChange({ dir, before, after }) {
 
 /**
  * The panel below an expanded row. `onResize` gets the slots that its content needs.
+ * `onUndo`, if given, gets the revision to undo.
  */
-function Details({ row, slots, onResize }) {
+function Details({ row, stamp, slots, onResize, onUndo }) {
   const contentRef = useRef(null);
   useLayoutEffect(() => {
     const content = contentRef.current;
@@ -131,18 +146,24 @@ function Details({ row, slots, onResize }) {
         <p class="dim narrow">
           <${Name} text=${row.path} />, ${INDEX_TERMS[row.root]} ${index}${ttl}
         </p>
+        ${stamp && html`<p class="dim"><${StampText} stamp=${stamp} /></p>`}
         <${FullChange} ...${row} />
-        <p class="on"><a href=${link.keys(row.root, row.path)}>Go to this key</a></p>
+        <p class="on">
+          <a href=${link.keys(row.root, row.path)}>Go to this key</a>
+          ${onUndo && html`<${UndoButton} onClick=${() => onUndo(row.index)} />`}
+        </p>
       </div>
     </div>`;
 }
 
 function Headings({ root }) {
-  const names = ["Received", capitalize(INDEX_TERMS[root]), "Change", "Key", "Value"];
+  const isV3 = root === "v3";
+  const time = isV3 ? "Time" : "Received";
+  const names = [time, capitalize(INDEX_TERMS[root]), "Change", "Key", "Value"];
   return html`
     <div class="row names" role="row" aria-rowindex="1">
       ${names.map((name) => html`<span role="columnheader">${name}</span>`)}
-      <span role="columnheader" class="num">TTL</span>
+      <span role="columnheader" class=${!isV3 && "num"}>${isV3 ? "User" : "TTL"}</span>
     </div>`;
 }
 
@@ -197,7 +218,7 @@ function useRowCursor({ scrollerRef, rows, expanded, onToggle }, first) {
  * The visible `rows`, of which `expanded` is followed by its details.
  *
  * `onToggle` gets a row to expand or collapse. `onScrolled` gets whether the newest row
- * has left the view.
+ * has left the view. `below` is the watched path.
  */
 export function ChangeList(props) {
   const { root, scrollerRef, rows, expanded, onPointerMove, onScrolled } = props;
@@ -209,21 +230,32 @@ export function ChangeList(props) {
   );
   const { current, toggle, onKeyDown } = useRowCursor(props, first);
   const visible = rows.slice(first, end);
+  const stamps = useStamps(
+    props.below,
+    visible.filter((row) => row.root === "v3"),
+  );
   const renderRow = (row, offset) => html`
     <${Row}
       key="${row.index} ${row.note ?? row.path}"
       row=${row}
+      stamp=${stamps.get(row.index)}
       position=${first + offset}
       isCurrent=${row === current}
       isExpanded=${row === expanded}
       onClick=${() => toggle(row)}
     >
-      <${Details} row=${row} slots=${detailSlots} onResize=${setDetailSlots} />
+      <${Details}
+        row=${row}
+        stamp=${stamps.get(row.index)}
+        slots=${detailSlots}
+        onResize=${setDetailSlots}
+        onUndo=${props.onUndo}
+      />
     <//>`;
   return html`
     <div
       ref=${scrollerRef}
-      class="log scroll"
+      class="log scroll ${root}"
       role="treegrid"
       tabindex="0"
       aria-label="Events, newest first"

@@ -87,12 +87,15 @@ const Commands = ({ entry }) => html`
 export function About({ entry, expiring, member, onQuorumRead }) {
   const wasRead = entry && entry.kind !== "missing" && entry.isReadable !== false;
   if (!wasRead) return html`<aside class="aside" />`;
+  const details = html`
+    <section>
+      <h2>${capitalize(entry.kind)} details</h2>
+      <${EntryFacts} entry=${entry} expiring=${expiring} />
+    </section>`;
+  // A v3 directory and the top of v2 are not stored, so they have no metadata.
   return html`
     <${Sidebar} label="Details and commands">
-      <section>
-        <h2>${capitalize(entry.kind)} details</h2>
-        <${EntryFacts} entry=${entry} expiring=${expiring} />
-      </section>
+      ${entry.modified !== undefined && details}
       <section>
         <h2>Read consistency</h2>
         <${Consistency} entry=${entry} member=${member} onQuorumRead=${onQuorumRead} />

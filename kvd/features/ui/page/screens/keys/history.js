@@ -7,7 +7,9 @@ import { format } from "../../lib/format.js";
 import { html, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
 import { Name } from "../../widgets/name.js";
+import { StampText } from "../../widgets/stamp.js";
 import { WatchNotice } from "../../widgets/status.js";
+import { UndoButton, UndoDialog } from "../../widgets/undo.js";
 import { Diff } from "../../widgets/value.js";
 import { Heading } from "./content.js";
 
@@ -43,8 +45,8 @@ function ValueChange({ dir, path, kind, before, after }) {
     <${Diff} before=${before?.text} after=${after?.text} linesMax=${CHANGE_LINES} />`;
 }
 
-function HistoryItem({ change, onRestore }) {
-  const { index, action, version, before, after } = change;
+function HistoryItem({ change, onRestore, onUndo }) {
+  const { index, action, version, stamp, before, after } = change;
   const restoreButton = html`
     <button class="button plain" onClick=${() => onRestore(change)}>
       Restore
@@ -55,9 +57,11 @@ function HistoryItem({ change, onRestore }) {
         ${format.number(index)}
       </span>
       <div>
+        ${stamp && html`<p class="dim"><${StampText} stamp=${stamp} /></p>`}
         ${!(before && after) && html`<span class="dim">${action}</span>`}
         <${ValueChange} ...${change} />
         ${onRestore && isCopyable(after) && restoreButton}
+        ${onUndo && html`<${UndoButton} onClick=${() => onUndo(index)} />`}
       </div>
     </li>`;
 }
@@ -71,23 +75,49 @@ function describeHistory(root, { changes, isComplete, error, watch, loadOlder })
   return `${format.count(changes.length, "change")} ${HISTORY_SCOPES[root]}`;
 }
 
-/** The `history` from `useEntry`. `onRestore`, if given, gets the Change to restore. */
-export function KeyHistory({ entry, history, onRestore }) {
+function CompactionNote({ history: { changes, compacted } }) {
+  if (!compacted) return null;
+  // Before its first version, the key may have existed and been deleted.
+  const isCertain = changes.at(-1)?.version > 1;
+  return html`
+    <p class="dim on">
+      A compaction at revision ${format.number(compacted)} has discarded
+      ${isCertain ? " the" : " any"} older changes of this key.
+    </p>`;
+}
+
+/**
+ * The `history` from `useEntry`. If the user `canEdit`, a v3 revision can be reviewed,
+ * and `onRestore` gets the Change to restore.
+ */
+export function KeyHistory({ entry, history, canEdit, onRestore }) {
+  const [reviewed, setReviewed] = useState(null);
+  const compactionNote = html`<${CompactionNote} history=${history} />`;
   const hasNeverExisted =
     entry.kind === "missing" && history.isComplete && !history.changes.length;
-  if (hasNeverExisted) return null;
+  if (hasNeverExisted) return compactionNote;
+  const canUndo = canEdit && entry.root === "v3";
   const isPaused = history.watch?.state === "paused";
   const renderChange = (change) => html`
     <${HistoryItem}
       key=${change.index}
       change=${change}
-      onRestore=${change.index !== entry.modified && onRestore}
+      onRestore=${canEdit && change.index !== entry.modified && onRestore}
+      onUndo=${canUndo && change.index > history.compacted && setReviewed}
     />`;
   const olderButton = html`
     <${Button} onClick=${history.loadOlder}>Load older changes<//>`;
+  const undoDialog = html`
+    <${UndoDialog}
+      revision=${reviewed}
+      canEdit=${canEdit}
+      onClose=${() => setReviewed(null)}
+    />`;
   return html`
     <${Heading} title="History" note=${describeHistory(entry.root, history)} />
     ${isPaused && html`<${WatchNotice} watch=${history.watch} />`}
     <ol class="changes">${history.changes.map(renderChange)}</ol>
-    ${history.loadOlder && olderButton}`;
+    ${history.loadOlder && olderButton}
+    ${compactionNote}
+    ${reviewed && undoDialog}`;
 }

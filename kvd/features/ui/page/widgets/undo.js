@@ -1,0 +1,181 @@
+// The dialog that reviews and undoes a v3 revision.
+
+import { useQuery } from "../data/query.js";
+import { seesAllKeys, undoChanges, undoSource } from "../data/undo.js";
+import { OUTCOME_UNKNOWN, useWrite } from "../data/writes.js";
+import { decodeValue } from "../lib/bytes.js";
+import { format } from "../lib/format.js";
+import { html, useLayoutEffect, useMemo, useRef, useState } from "../lib/preact.js";
+import { Button, Command, kvctl } from "./controls.js";
+import { Name } from "./name.js";
+import { StampText } from "./stamp.js";
+import { Failure, Waiting } from "./status.js";
+import { ExactDiff } from "./value.js";
+
+const LISTED_KEYS = 20;
+const PARTIAL_VIEW =
+  "You may not read all keys, so this revision may have changed others too. " +
+  "They would stay as they are.";
+const EDITING_ENDED = "Editing is disabled again. Cancel, and enable it.";
+const OBSTACLES = {
+  compacted:
+    "A compaction has discarded the values from before this revision. " +
+    "Restore a backup beside the cluster, and copy the keys from there.",
+  leased:
+    "These keys have or had a lease, so they stand for live clients. " +
+    "Restore or delete each key on its own page instead.",
+  empty: "This revision changed no key that you may read.",
+  "too-large":
+    "This revision is too large for one transaction. " +
+    "Undo it in parts, or write back a prefix's earlier keys, with these commands.",
+};
+
+/** The first few `changes`, each with its details, and a button for more. */
+function KeyList({ changes, renderDetails }) {
+  const [length, setLength] = useState(LISTED_KEYS);
+  const renderChange = (change) => html`
+    <li>
+      <b class="mono"><${Name} text=${change.path} /></b> ${renderDetails?.(change)}
+    </li>`;
+  const moreButton = html`
+    <${Button} class="button plain" onClick=${() => setLength(length * 5)}>
+      ${format.count(changes.length - length, "more key")}
+    <//>`;
+  return html`
+    <ul>${changes.slice(0, length).map(renderChange)}</ul>
+    ${changes.length > length && moreButton}`;
+}
+
+function Reversal({ change: { kv, previous } }) {
+  const [before, after] = useMemo(
+    () => [kv, previous].map((side) => side && decodeValue(side.binary)),
+    [kv, previous],
+  );
+  return html`
+    will be ${previous ? "restored" : "deleted"}.
+    <${ExactDiff} before=${before} after=${after} />`;
+}
+
+function Obstacle({ revision, plan: { obstacle, changes } }) {
+  const tool = kvctl("v3");
+  const exportEarlier = `${tool} export - --prefix PREFIX --rev ${revision - 1}`;
+  const commands = html`
+    <${Command} text="${tool} undo ${revision} --prefix PREFIX" />
+    <${Command} text="${exportEarlier} | ${tool} import - --overwrite" />`;
+  return html`
+    <p class="problem" role="alert">Nothing was changed. ${OBSTACLES[obstacle]}</p>
+    ${obstacle === "leased" && html`<${KeyList} changes=${changes} />`}
+    ${obstacle === "too-large" && commands}`;
+}
+
+const describeNow = ({ now }) =>
+  now ? `was written at revision ${format.number(now.modified)}.` : "was deleted.";
+
+/** What became of an undo that has ended with the Outcome `write`. */
+function Result({ revision, write }) {
+  if (write.state === "applied") {
+    return html`
+      <p role="status">
+        Revision ${format.number(write.revision)} undid
+        ${" "}revision ${format.number(revision)}.
+      </p>`;
+  }
+  if (write.isUndone) {
+    return html`<p role="status">All keys already have their earlier values.</p>`;
+  }
+  if (write.isTooLarge) {
+    return html`<${Obstacle} revision=${revision} plan=${{ obstacle: "too-large" }} />`;
+  }
+  return html`
+    <p class="problem" role="alert">
+      Nothing was changed, because keys have changed since this revision.
+    </p>
+    <${KeyList} changes=${write.conflicts} renderDetails=${describeNow} />`;
+}
+
+function Review({ changes }) {
+  const [{ stamp }] = changes;
+  const renderReversal = (change) => html`<${Reversal} change=${change} />`;
+  return html`
+    <p>
+      It changed ${format.count(changes.length, "key")}
+      ${stamp && html`, at <${StampText} stamp=${stamp} />`}.
+      ${" "}The undo changes nothing if any of them has changed since.
+    </p>
+    <${KeyList} changes=${changes} renderDetails=${renderReversal} />`;
+}
+
+function PartialViewChoice({ isChosen, onChange }) {
+  return html`
+    <p class="notice">${PARTIAL_VIEW}</p>
+    <label class="lives">
+      <input
+        type="checkbox"
+        checked=${isChosen}
+        onChange=${(event) => onChange(event.target.checked)}
+      />
+      Undo only the keys that are listed here
+    </label>`;
+}
+
+function describeFailure({ state, message }) {
+  if (state === "unknown") return `${OUTCOME_UNKNOWN} ${message}`;
+  return state === "rejected" && `Nothing was changed. ${message}`;
+}
+
+function UndoSteps({ revision, canEdit, onClose }) {
+  const query = useQuery(undoSource(revision));
+  const plan = query.data;
+  const [write, run] = useWrite(() => {});
+  const [acceptsPart, setAcceptsPart] = useState(false);
+  const lastStep = (content) => html`
+    ${content}
+    <p class="tools"><${Button} onClick=${onClose}>Close<//></p>`;
+  if (write.state === "applied" || write.state === "conflict" || write.isTooLarge) {
+    return lastStep(html`<${Result} revision=${revision} write=${write} />`);
+  }
+  if (query.error) return lastStep(html`<${Failure} feeds=${[query]} />`);
+  if (!plan) return lastStep(html`<${Waiting} />`);
+  if (plan.obstacle) {
+    return lastStep(html`<${Obstacle} revision=${revision} plan=${plan} />`);
+  }
+  const isPending = write.state === "pending";
+  const isAllowed = canEdit && (seesAllKeys() || acceptsPart);
+  const partialViewChoice = html`
+    <${PartialViewChoice} isChosen=${acceptsPart} onChange=${setAcceptsPart} />`;
+  return html`
+    <${Review} changes=${plan.changes} />
+    ${!seesAllKeys() && partialViewChoice}
+    <p class="problem" role="alert">
+      ${describeFailure(write)} ${!canEdit && EDITING_ENDED}
+    </p>
+    <div class="tools" aria-live="polite">
+      <${Button}
+        class="button danger"
+        disabled=${isPending || !isAllowed}
+        onClick=${() => run(undoChanges(plan.changes))}
+      >
+        ${isPending ? "Undoing…" : "Undo"}
+      <//>
+      <${Button} disabled=${isPending} onClick=${onClose}>Cancel<//>
+    </div>`;
+}
+
+/** A modal dialog that undoes a `revision` after a review, while the user `canEdit`. */
+export function UndoDialog({ revision, canEdit, onClose }) {
+  const dialog = useRef(null);
+  useLayoutEffect(() => dialog.current.showModal(), []);
+  const close = () => dialog.current.close();
+  const title = `Undo revision ${format.number(revision)}`;
+  return html`
+    <dialog ref=${dialog} class="undo" aria-label=${title} onClose=${onClose}>
+      <div class="edit" tabindex="-1" autofocus>
+        <h2>${title}</h2>
+        <${UndoSteps} revision=${revision} canEdit=${canEdit} onClose=${close} />
+      </div>
+    </dialog>`;
+}
+
+/** The button that leads to the UndoDialog. */
+export const UndoButton = ({ onClick }) => html`
+  <${Button} class="button plain" onClick=${onClick}>Undo revision…<//>`;
