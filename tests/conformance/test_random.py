@@ -22,7 +22,7 @@ STEPS_MAX = 25
 paths = st.sampled_from(
     ["", "/a", "/a/", "/a/b", "/a/b/c", "/a/_h", "/a/_h/x", "/ab", "/_h", "/_h/a", "/d"]
 )
-values = st.sampled_from(["", "1", "2", "%C3%A9", "<&>"])
+values = st.sampled_from(["", "1", "2", "%C3%A9", "<%26>"])
 indexes = st.integers(-1, STEPS_MAX + 1).map("@{}".format)
 times = st.sampled_from(["", "100", "1000"])
 

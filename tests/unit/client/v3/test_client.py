@@ -319,6 +319,8 @@ def test_endpoint_sync_skips_learners(gateway):
     pending = client.get("/k")
     assert gateway.methods == ["cluster/member/list"]
     gateway.respond(members=[member(1), member(2), member(30, isLearner=True)])
+    assert gateway.last.target == "/version?identify=true"
+    gateway.last.reply_with(200, {})
     gateway.respond()
     assert result(pending) is None
     assert client.endpoints == (A, B)
