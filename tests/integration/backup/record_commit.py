@@ -35,6 +35,7 @@ V3_EXPORT = "5acdced32"
 PREALLOCATION = "ecdf826ca"
 ARCHIVE = "609a8abb3"
 SAVED_BACKUP = "fc37e48a7"
+STAMPS = "6c9dfd111"
 
 V2_READS = (
     "/v2/keys/?recursive=true&sorted=true",
@@ -53,6 +54,7 @@ V3_USER_READS = (
     ("auth/user/get", {"name": "bob"}),
     ("auth/role/get", {"role": "reader"}),
 )
+STAMP_READS = (("kvd/changes", EVERYTHING | {"limit": 100, "prev_kv": True}),)
 
 
 def read_v2(member, path):
@@ -147,6 +149,7 @@ class Recorder(Server):
         reads = [
             *(V3_KEY_READS if self.has(V3_KEYS) else ()),
             *(V3_USER_READS if self.has(V3_USERS) else ()),
+            *(STAMP_READS if self.has(STAMPS) else ()),
         ]
         return {
             "v2": {path: read_v2(self, path) for path in V2_READS},
