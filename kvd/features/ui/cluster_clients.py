@@ -15,10 +15,10 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.features.ui.cluster_survey import ClusterSurvey
-from kvd.features.ui.member_report import BAD_JSON
 from kvd.features.ui.overview import member_display_name
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.client_port import ClientPort
+from kvd.health.client_usage import UsageReport, parse_usage_report, sum_usage
 
 CLIENTS: Final = "page-clients"
 
@@ -38,20 +38,35 @@ class ClusterClients:
         )
 
     async def describe(self) -> dict[str, object]:
-        """Return all ``clients``, and the names of the members that are ``missing``."""
+        """
+        Return the ``clients`` summed over the members, when each member ``started``
+        counting, and the names of the members that are ``missing``.
+        """
         own = await self._encode_own_report()
-        reports = await self._survey.call_peers(CLIENTS)
-        reports[self._member.node.member_id] = own
-        clients: list[dict[str, object]] = []
+        bodies = await self._survey.call_peers(CLIENTS)
+        bodies[self._member.node.member_id] = own
+        reports: list[UsageReport] = []
         missing: list[str] = []
-        for record in self._member.cluster.members():
-            name = member_display_name(record)
+        for record in sorted(self._member.cluster.members(), key=member_display_name):
+            name, body = member_display_name(record), bodies.get(record.member_id)
             try:
-                rows = json.loads(reports.get(record.member_id) or b"")["clients"]
-                clients += [{**row, "member": name} for row in rows]
-            except BAD_JSON:
+                reports.append(parse_usage_report(body or b"", name))
+            except ValueError:
                 missing.append(name)
-        return {**json.loads(own), "clients": clients, "missing": sorted(missing)}
+        now = self._member.now_ms
+        return {
+            "seconds": json.loads(own)["seconds"],
+            "clients": [
+                {"name": client.name, "members": client.members, **client.used}
+                for client in sum_usage(reports)
+            ],
+            "started": [
+                {"member": it.member, "time": round(now - 1000 * it.uptime_seconds)}
+                for it in reports
+                if it.uptime_seconds is not None
+            ],
+            "missing": missing,
+        }
 
     async def _encode_own_report(self) -> bytes:
         port = self._port()

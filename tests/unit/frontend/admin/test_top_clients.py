@@ -32,7 +32,7 @@ def test_client_request_rates_are_computed_relative_to_an_earlier_report():
     ranking = Ranking()
     flow = ranking.admission.track_connection("10.0.0.1")
     flow.cpu_seconds, flow.requests = 100.0, 1000
-    assert ranking.report() == {"seconds": None, "clients": []}
+    assert ranking.report() == {"seconds": None, "clients": [], "uptime_seconds": 0}
     for requests in (40, 8):
         ranking.clock.advance(4)
         flow.cpu_seconds += 1

@@ -15,7 +15,7 @@ RANKED = ("cpu", "memory_bytes", "requests_per_second", "watchers", "written_byt
 IDLE = dict.fromkeys((*RANKED, "connections", "throttled", "shed"), 0)
 
 
-def survey(responses, *, sort="cpu", auth=None, given=()):
+def survey(responses, *, sort="cpu", auth=None, given=(), uptime=None):
     """Return the lines for members with these responses, and who got credentials."""
     trusted = []
 
@@ -23,7 +23,7 @@ def survey(responses, *, sort="cpu", auth=None, given=()):
         if not request.anonymous:
             trusted.append(endpoint.host)
         status, clients = responses[endpoint.host.removeprefix("given-")]
-        body = json.dumps({"clients": clients}).encode()
+        body = json.dumps({"clients": clients, "uptime_seconds": uptime}).encode()
         return EndpointResponse(endpoint.url, status, {}, body)
 
     found = Survey(
@@ -43,6 +43,22 @@ def test_top_ranks_the_clients_of_all_members_by_the_chosen_resource(sort, field
     lines, _ = survey({"m1": (200, clients[:2]), "m2": (200, clients[2:])}, sort=sort)
     assert len(lines) == 6
     assert lines[1].split()[0] == field
+
+
+def test_top_sums_a_client_over_the_members_and_says_since_when():
+    spread = {**IDLE, "name": "spread", "written_bytes": 2000}
+    local = {**IDLE, "name": "local", "written_bytes": 3000}
+    responses = {"m1": (200, [local, spread]), "m2": (200, [spread])}
+    (_, first, second, period), _ = survey(responses, sort="written", uptime=3725.2)
+    assert first.split()[:2] == ["spread", "m1,m2"]
+    assert "4 kB" in first
+    assert second.split()[:2] == ["local", "m1"]
+    assert period.endswith("started: m1 1:02:05 ago, m2 1:02:05 ago.")
+
+
+def test_top_explains_the_row_of_the_members_own_work():
+    (_, line), _ = survey({"m1": (200, [{**IDLE, "name": "member"}])})
+    assert line.startswith("(background work)")
 
 
 def test_top_formats_a_client_and_escapes_its_name():
