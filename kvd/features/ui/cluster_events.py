@@ -3,13 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise
+from math import inf
 from typing import Final
 
 import attrs
 
-from kvd.features.ui.member_history import Incident, IncidentRecord
+from kvd.features.ui.member_history import (
+    MILESTONES,
+    Incident,
+    IncidentRecord,
+    PeerState,
+    PeerStateInterval,
+)
+from kvd.features.ui.member_report import MemberReport
 from kvd.features.ui.metric_rings import SampledMetric, Samples
-from kvd.features.ui.state_history import LeadershipPeriod, MemberState, StateSpan
+from kvd.features.ui.state_history import (
+    START_MS,
+    LeadershipPeriod,
+    MemberState,
+    StateSpan,
+)
 from kvd.health.formatting import (
     format_seconds,
     format_size,
@@ -30,6 +44,8 @@ GAP_MS: Final = 500
 """
 An election event mentions the time without a leader only if it is at least this long.
 """
+TOGETHER_LINKS_MS: Final = 3_000
+"""Members notice the same change of the network within this time of each other."""
 
 
 @attrs.frozen
@@ -60,34 +76,32 @@ def build_cluster_events(
     :param names: the names of the current members, by ID.
     :param former: the names of recently removed members, by ID.
     """
-    ordered = sorted(notes, key=lambda note: note.time)
+    ordered = _without_repeated_milestones(notes)
     noted = [note for note in ordered if note.member_id in names]
     all_names = {**former, **names}
     found = [*_election_events(all_names, leaderships), *_snapshot_events(names, noted)]
-    # Each remaining member records the removal of a member. Use the earliest record.
-    removals = {
-        note.member_id: note.time
-        for note in reversed(ordered)
-        if note.incident is Incident.REMOVED
-    }
-    for member_id, time in removals.items():
-        gone = all_names.get(member_id, f"{member_id:x}")
-        found.append(
-            ClusterEvent(time, f"{gone} was removed from the cluster.", "lost")
-        )
     for member_id, history in state_histories.items():
-        lags = [
-            note
-            for note in noted
-            if note.incident is Incident.RECONNECTED and note.member_id == member_id
-        ]
-        found += _reachability_events(names[member_id], history, lags)
-    for note in noted:
-        if note.incident in _INCIDENT_MESSAGES:
+        own = [note for note in noted if note.member_id == member_id]
+        found += _reachability_events(names[member_id], history, own)
+    for note in ordered:
+        is_listed = note.member_id in names or note.incident in MILESTONES
+        if is_listed and note.incident in _INCIDENT_MESSAGES:
             kind, text = _INCIDENT_MESSAGES[note.incident]
-            message = text.format(names[note.member_id], format_size(note.number))
+            name = all_names.get(note.member_id, f"{note.member_id:x}")
+            message = text.format(name, format_size(note.number))
             found.append(ClusterEvent(note.time, message, kind))
-    return sorted(found, key=lambda note: (note.time, note.text))
+    return sorted(found, key=lambda event: event.time)
+
+
+def _without_repeated_milestones(
+    notes: Iterable[IncidentRecord],
+) -> list[IncidentRecord]:
+    """Order the notes by time, and keep only the earliest record of each milestone."""
+    earliest: dict[object, IncidentRecord] = {}
+    for note in sorted(notes, key=lambda note: note.time):
+        key = note.identity if note.incident in MILESTONES else note
+        earliest.setdefault(key, note)
+    return list(earliest.values())
 
 
 _INCIDENT_MESSAGES: Final = {
@@ -102,7 +116,9 @@ _INCIDENT_MESSAGES: Final = {
         "lost",
         "{0} moved its unusable data aside, and rejoined.",
     ),
-    Incident.ADDED: ("back", "{0} joined the cluster."),
+    Incident.ADDED: ("back", "{0} was added to the cluster."),
+    Incident.JOINED: ("back", "{0} joined the cluster."),
+    Incident.REMOVED: ("lost", "{0} was removed from the cluster."),
     Incident.PROMOTED: ("back", "{0} was promoted to a voting member."),
     Incident.DEMOTED: ("lost", "{0} was demoted to a learner."),
 }
@@ -120,17 +136,17 @@ def _election_events(
     before: LeadershipPeriod | None = None
     for leadership in leaderships:
         name = names.get(leadership.member_id, f"{leadership.member_id:x}")
-        gap = leadership.begin - before.end if before is not None else 0
+        is_end_known = before is not None and before.end > before.begin
+        gap = leadership.begin - before.end if before and is_end_known else 0
         without = (
             f", after {format_seconds(gap / 1000)} without a leader"
             if gap >= GAP_MS
             else ""
         )
-        yield ClusterEvent(
-            leadership.begin,
-            f"{name} became leader in term {leadership.term}{without}.",
-            "election",
-        )
+        text = f"{name} became leader in term {leadership.term}{without}."
+        if not leadership.is_begin_known:
+            text = f"{name} had become leader in term {leadership.term} by this time."
+        yield ClusterEvent(leadership.begin, text, "election")
         before = leadership
 
 
@@ -182,24 +198,83 @@ def _longest_stall_or_fsync_near(
 
 
 def _reachability_events(
-    name: str, history: Sequence[StateSpan], lags: Sequence[IncidentRecord]
-) -> Iterable[ClusterEvent]:
-    for number, span in enumerate(history):
-        before = history[number - 1].state if number else MemberState.UNKNOWN
-        if span.state is MemberState.UNREACHABLE and number:
+    name: str, history: Sequence[StateSpan], notes: Sequence[IncidentRecord]
+) -> Iterator[ClusterEvent]:
+    """
+    Yield the outages of one member. Its absence before it joined is none.
+
+    :param notes: the incidents of that member.
+    """
+    joined = (note.time for note in notes if note.incident is Incident.JOINED)
+    first_outage_at = min(joined, default=0) + TOGETHER_LINKS_MS
+    for before, span in pairwise(history):
+        if span.state is MemberState.UNREACHABLE and span.begin > first_outage_at:
             yield ClusterEvent(span.begin, f"{name} became unreachable.", "lost")
-        elif (
-            span.state is not MemberState.UNREACHABLE
-            and before is MemberState.UNREACHABLE
-        ):
+        elif before.state is MemberState.UNREACHABLE and span.begin > first_outage_at:
             behind = [
                 f", {pluralize(note.number, 'entry')} behind"
-                for note in lags
-                if abs(note.time - span.begin) <= NEAR_MS
+                for note in notes
+                if note.incident is Incident.RECONNECTED
+                and abs(note.time - span.begin) <= NEAR_MS
             ]
-            yield ClusterEvent(
-                span.begin, f"{name} is reachable again{''.join(behind[:1])}.", "back"
+            change = (
+                "became reachable" if before is history[0] else "is reachable again"
             )
+            yield ClusterEvent(
+                span.begin, f"{name} {change}{''.join(behind[:1])}.", "back"
+            )
+
+
+def describe_cut_links(
+    names: Mapping[int, str],
+    reports: Mapping[int, MemberReport],
+    state_histories: Mapping[int, Sequence[StateSpan]],
+) -> Iterator[ClusterEvent]:
+    """
+    Yield the partitions that left every member connected to some other.
+
+    A member that was cut off from all others has events of its own.
+    """
+
+    def was_unreachable(member_id: int, begin: int, end: int) -> bool:
+        return any(
+            span.state is MemberState.UNREACHABLE
+            and span.begin - TOGETHER_LINKS_MS < end
+            and span.end + TOGETHER_LINKS_MS > begin
+            for span in state_histories[member_id]
+        )
+
+    cuts: dict[tuple[int, int], list[PeerStateInterval]] = {}
+    for member_id in reports.keys() & names.keys():
+        report = reports[member_id]
+        for span in report.spans:
+            end = report.now if span.end is None else span.end
+            if (
+                span.view is PeerState.DISCONNECTED
+                and span.member_id in names
+                and end - span.begin >= TOGETHER_LINKS_MS
+                and end >= report.began + START_MS
+                and not was_unreachable(member_id, span.begin, end)
+                and not was_unreachable(span.member_id, span.begin, end)
+            ):
+                one, other = sorted((member_id, span.member_id), key=names.__getitem__)
+                cuts.setdefault((one, other), []).append(span)
+    for (one, other), spans in cuts.items():
+        yield from _link_events(f"{names[one]} and {names[other]}", spans)
+
+
+def _link_events(
+    pair: str, spans: Iterable[PeerStateInterval]
+) -> Iterator[ClusterEvent]:
+    """Yield the events of one link, whose cuts both of its ends may have recorded."""
+    reported_until = -inf
+    for span in sorted(spans, key=lambda span: span.begin):
+        if span.begin < reported_until:
+            continue
+        yield ClusterEvent(span.begin, f"{pair} could not reach each other.", "lost")
+        if span.end is not None:
+            yield ClusterEvent(span.end, f"{pair} reached each other again.", "back")
+        reported_until = inf if span.end is None else span.end
 
 
 def _snapshot_events(

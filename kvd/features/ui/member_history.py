@@ -6,14 +6,17 @@ the web UI.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
 from typing import Final
 
 import attrs
 
+from kvd.store.membership.members import MemberRecord
+
 SPANS_MAX: Final = 300
 NOTES_MAX: Final = 100
+MILESTONES_MAX: Final = 100
 
 
 class PeerState(Enum):
@@ -41,11 +44,21 @@ class Incident(Enum):
     RECONNECTED = "back"  # the follower's lag in entries when it reconnected
     CAUGHT_UP = "caught-up"
     REMOVED = "removed"
-    # The following are recorded only if autopilot is enabled.
-    DATA_SET_ASIDE = "set-aside"
+    DATA_SET_ASIDE = "set-aside"  # recorded only by autopilot
+    ELECTED = "elected"  # recorded with the Raft term
     ADDED = "added"
+    JOINED = "joined"  # the first start of an added member
     PROMOTED = "promoted"
     DEMOTED = "demoted"
+
+
+MILESTONES: Final = frozenset(
+    {Incident.ELECTED, Incident.ADDED, Incident.JOINED, Incident.REMOVED}
+)
+"""
+The incidents that happen once for a member ID and a number. Several members may record
+one, or copy it from each other, and the earliest record has the true time.
+"""
 
 
 @attrs.frozen
@@ -79,6 +92,31 @@ class IncidentRecord:
     member_id: int
     number: int = 0
 
+    @property
+    def identity(self) -> tuple[Incident, int, int]:
+        """What all records of one milestone have in common."""
+        return self.incident, self.member_id, self.number
+
+
+def membership_changes(
+    before: Mapping[int, MemberRecord], after: Mapping[int, MemberRecord]
+) -> Iterator[tuple[Incident, int]]:
+    """Yield each change between two member lists, with the affected member's ID."""
+    for member_id in before.keys() - after.keys():
+        yield Incident.REMOVED, member_id
+    for member_id, record in after.items():
+        old = before.get(member_id)
+        if old is None:
+            yield Incident.ADDED, member_id
+        if record.has_run and not (old and old.has_run):
+            yield Incident.JOINED, member_id
+        if old and old.learner != record.learner:
+            yield Incident.DEMOTED if record.learner else Incident.PROMOTED, member_id
+
+
+def _time_of(note: IncidentRecord) -> int:
+    return note.time
+
 
 class MemberHistory:
     """
@@ -92,6 +130,7 @@ class MemberHistory:
         self._closed_spans: deque[PeerStateInterval] = deque(maxlen=SPANS_MAX)
         self._open_spans: dict[tuple[PeerState, int, int], int] = {}
         self._notes: deque[IncidentRecord] = deque(maxlen=NOTES_MAX)
+        self._milestones: dict[tuple[Incident, int, int], IncidentRecord] = {}
 
     def record_peer_states(
         self,
@@ -129,7 +168,13 @@ class MemberHistory:
 
     def record_incident(self, note: IncidentRecord) -> None:
         """Record a one-time event such as a snapshot, dropping the oldest if full."""
-        self._notes.append(note)
+        if note.incident not in MILESTONES:
+            self._notes.append(note)
+            return
+        known = self._milestones.get(note.identity, note)
+        self._milestones[note.identity] = min(known, note, key=_time_of)
+        if len(self._milestones) > MILESTONES_MAX:
+            del self._milestones[min(self._milestones.values(), key=_time_of).identity]
 
     @property
     def state_intervals(self) -> Sequence[PeerStateInterval]:
@@ -146,4 +191,4 @@ class MemberHistory:
     @property
     def incidents(self) -> Sequence[IncidentRecord]:
         """All recorded one-time events, such as snapshots, oldest first."""
-        return list(self._notes)
+        return sorted([*self._milestones.values(), *self._notes], key=_time_of)

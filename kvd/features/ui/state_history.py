@@ -6,20 +6,20 @@ was the leader, a follower or unreachable.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from itertools import pairwise
 from typing import Final
 
 import attrs
 
-from kvd.features.ui.member_history import PeerState
+from kvd.features.ui.member_history import Incident, PeerState
 from kvd.features.ui.member_report import MemberReport
 
 START_MS: Final = 5_000
 """
 For this long after a member starts, the peers that it has not connected to yet are not
-shown as unreachable.
+shown as unreachable. A leader that it finds this early may have led for long.
 """
 
 
@@ -36,7 +36,12 @@ class MemberState(Enum):
     UNREACHABLE = "unreachable"
 
 
-_STATES: Final = tuple(MemberState)
+_STATES: Final = (*MemberState, MemberState.FOLLOWER)
+_OWN_VIEW_RANK: Final = len(_STATES) - 1
+"""
+That a member was running counts only where no peer observed it. A member that was cut
+off or paused was running, but unreachable.
+"""
 
 
 @attrs.frozen
@@ -55,33 +60,36 @@ class StateSpan:
 
 @attrs.frozen
 class LeadershipPeriod:
-    """The period in which a member was the leader of one Raft term."""
+    """
+    The period in which a member was the leader of one Raft term.
+
+    :ivar end: equal to ``begin`` if only the election is remembered.
+    :ivar is_begin_known: false if the election may have been long before ``begin``.
+    """
 
     member_id: int
     term: int
     begin: int
     end: int
+    is_begin_known: bool = True
 
 
 def merge_leaderships(reports: Iterable[MemberReport]) -> list[LeadershipPeriod]:
     """
     Merge the leadership periods that the members recorded, ordered by term.
 
-    A period lasts from when the first member learned of the leader until the last
-    member lost it.
+    A period lasts from the election, or else from when the first member learned of the
+    leader, until the last member lost it.
     """
     found: dict[int, LeadershipPeriod] = {}
     for report in reports:
-        for span in report.spans:
-            if span.view is not PeerState.LEADS:
-                continue
-            end = report.now if span.end is None else span.end
-            other = found.get(span.term)
-            found[span.term] = LeadershipPeriod(
-                span.member_id,
-                span.term,
-                min(span.begin, other.begin) if other else span.begin,
-                max(end, other.end) if other else end,
+        for period in _recorded_leaderships(report):
+            other = found.get(period.term, period)
+            found[period.term] = attrs.evolve(
+                period,
+                begin=min(period.begin, other.begin),
+                end=max(period.end, other.end),
+                is_begin_known=period.is_begin_known or other.is_begin_known,
             )
     ordered = [found[term] for term in sorted(found)]
     return [
@@ -90,6 +98,19 @@ def merge_leaderships(reports: Iterable[MemberReport]) -> list[LeadershipPeriod]
         )
         for leadership, following in pairwise(ordered)
     ] + ordered[-1:]
+
+
+def _recorded_leaderships(report: MemberReport) -> Iterator[LeadershipPeriod]:
+    for note in report.notes:
+        if note.incident is Incident.ELECTED:
+            yield LeadershipPeriod(note.member_id, note.number, note.time, note.time)
+    for span in report.spans:
+        if span.view is PeerState.LEADS:
+            end = report.now if span.end is None else span.end
+            is_witness = span.begin >= report.began + START_MS
+            yield LeadershipPeriod(
+                span.member_id, span.term, span.begin, end, is_witness
+            )
 
 
 def build_state_histories(
@@ -114,13 +135,13 @@ def build_state_histories(
             view = (
                 leadership.begin,
                 leadership.end,
-                MemberState.LEADER,
+                _STATES.index(MemberState.LEADER),
                 leadership.term,
             )
             views[leadership.member_id].append(view)
     for member_id, report in reports.items():
         if member_id in views:
-            views[member_id].append((report.began, report.now, MemberState.FOLLOWER, 0))
+            views[member_id].append((report.began, report.now, _OWN_VIEW_RANK, 0))
         for span in report.spans:
             if span.member_id not in views or span.view is PeerState.LEADS:
                 continue
@@ -132,7 +153,7 @@ def build_state_histories(
                 continue
             else:
                 state = MemberState.UNREACHABLE
-            views[span.member_id].append((span.begin, end, state, 0))
+            views[span.member_id].append((span.begin, end, _STATES.index(state), 0))
     return {member_id: _merge_observed_spans(views[member_id]) for member_id in members}
 
 
@@ -147,9 +168,10 @@ def clip_state_history(
     ]
 
 
-type _View = tuple[int, int, MemberState, int]
+type _View = tuple[int, int, int, int]
 """
-A period in one member's state history, as observed by one member.
+A period in one member's state history, as observed by one member: its begin, its end,
+the position of its state in ``_STATES``, and its term.
 
 This is a tuple because hundreds of them are created.
 """
@@ -161,21 +183,22 @@ def _merge_observed_spans(views: Iterable[_View]) -> list[StateSpan]:
     Adjacent periods with the same state are joined.
     """
     changes: dict[int, list[tuple[tuple[int, int], int]]] = {}
-    for begin, end, state, term in views:
+    for begin, end, rank, term in views:
         if begin < end:
-            key = (_STATES.index(state), term)
+            key = (rank, term)
             changes.setdefault(begin, []).append((key, 1))
             changes.setdefault(end, []).append((key, -1))
     history: list[StateSpan] = []
     present: Counter[tuple[int, int]] = Counter()
-    since, shown = 0, None
+    since = 0
+    shown: tuple[MemberState, int] | None = None
     for time in sorted(changes):
         for key, count in changes[time]:
             present[key] += count
         first = min((key for key, count in present.items() if count), default=None)
-        if first != shown:
+        winner = first and (_STATES[first[0]], first[1])
+        if winner != shown:
             if shown is not None:
-                shown_rank, shown_term = shown
-                history.append(StateSpan(since, time, _STATES[shown_rank], shown_term))
-            since, shown = time, first
+                history.append(StateSpan(since, time, *shown))
+            since, shown = time, winner
     return history

@@ -10,6 +10,7 @@ from kvd.base.histogram import Histogram, Peak
 from kvd.features.ui.metric_rings import SampledMetric, SampleWindow
 from kvd.features.ui.metric_sampler import MetricSampler
 from kvd.raft.messages import Configuration, RaftRole
+from kvd.store.membership.members import MemberRecord
 
 NOON = 1_766_188_800
 
@@ -29,7 +30,8 @@ class FakeSampledMember:
         self.snapshots = SimpleNamespace(newest=None, newest_bytes=14)
         self.learners = frozenset({3})
         self.voters = frozenset({1, 2})
-        self.config = SimpleNamespace(autopilot=False)
+        self.unstarted = frozenset()
+        self.is_ready = True
         self.callbacks = []
         self.v2, self.v3 = self, SimpleNamespace(revision=0)
         self.latencies = [Histogram((1.0,)), Histogram((1.0,))]
@@ -50,7 +52,20 @@ class FakeSampledMember:
     def now_ms(self):
         return int((NOON + self.clock.seconds()) * 1000)
 
-    leadership = property(lambda self: self)  # The fake also plays this component.
+    # The fake also plays these components.
+    leadership = cluster = property(lambda self: self)
+
+    def members(self):
+        return [
+            MemberRecord(
+                item,
+                "",
+                (),
+                () if item in self.unstarted else ("http://m:1",),
+                learner=item in self.learners,
+            )
+            for item in sorted(self.voters | self.learners)
+        ]
 
     def on_leader_changed(self, callback):
         self.callbacks.append(callback)
@@ -65,6 +80,7 @@ class FakeSampledMember:
             is_leader=self.role is RaftRole.LEADER,
             connected=self.connected,
             out_of_space=False,
+            ready_to_serve=self.is_ready,
             raft=SimpleNamespace(
                 role=self.role,
                 term=7,
@@ -88,6 +104,7 @@ class FakeSampledMember:
         return [
             (note.incident.value, note.member_id, note.number)
             for note in self.sampler.history.incidents
+            if note.incident.value != "elected"
         ]
 
 
@@ -163,24 +180,32 @@ def test_disconnected_follower_is_not_counted_as_the_slowest(sampled):
     assert sampled.sample(SampledMetric.BEHIND) == 3
 
 
-def test_member_removal_is_recorded_as_an_event_except_during_log_replay(sampled):
+def test_removal_is_recorded_even_if_it_leaves_no_leader(sampled):
     sampled.run()
-    sampled.learners = frozenset()
+    sampled.role, sampled.leader, sampled.voters = RaftRole.FOLLOWER, 0, frozenset({1})
     sampled.run(2)
-    assert sampled.notes() == [("removed", 3, 0)]
+    assert sampled.notes() == [("removed", 2, 0)]
+
+
+def test_membership_changes_are_not_recorded_during_log_replay(sampled):
+    sampled.is_ready = False
+    sampled.run()
     sampled.learners = frozenset({4})
     sampled.run()
-    sampled.leader, sampled.learners = 0, frozenset()  # log replay
-    sampled.run()
-    assert len(sampled.notes()) == 1
+    sampled.is_ready = True
+    sampled.run(2)
+    assert sampled.notes() == []
 
 
-def test_membership_changes_are_recorded_as_events_when_autopilot_is_enabled(sampled):
-    sampled.config.autopilot = True
+def test_membership_changes_are_recorded_as_events(sampled):
     sampled.run()
     sampled.voters, sampled.learners = frozenset({1, 3}), frozenset({2, 4})
+    sampled.unstarted = frozenset({4})
     sampled.run(2)
-    assert sampled.notes() == [("added", 4, 0), ("promoted", 3, 0), ("demoted", 2, 0)]
+    assert sampled.notes() == [("added", 4, 0), ("demoted", 2, 0), ("promoted", 3, 0)]
+    sampled.unstarted = frozenset()
+    sampled.run(2)
+    assert sampled.notes()[3:] == [("joined", 4, 0)]
 
 
 def test_each_snapshot_is_recorded_once(sampled):
