@@ -103,8 +103,8 @@ def test_member_started_without_a_quorum_shows_the_cluster_status(visit, members
     opened.expected.append("503")
     page = opened.page
     headline = page.get_by_role("heading", level=1)
-    expect(headline).to_have_text("Quorum lost: 2 of 3 members are unreachable.")
+    expect(headline).to_have_text("m1 cannot reach m2 and m3, so it has no quorum.")
     opened.go("#/keys/written")
-    expect(page.locator("#keys")).to_contain_text("elected a leader")
+    expect(page.locator("#keys")).to_contain_text("found a leader")
     members[1].start()
     expect(page.locator("#keys .lines")).to_have_text("1")

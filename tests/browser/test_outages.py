@@ -14,10 +14,6 @@ from tests.browser.data import put, put_v3, start_without_health, write
 from tests.browser.visit import wait_for_status_polls
 from tests.support.servers import HOST, STALL_TOLERANT, free_ports, kill_all
 
-# True once the page has fetched the other members' addresses.
-KNOWS_OTHERS = """() => performance.getEntriesByType("resource")
-    .some(({ name, responseEnd }) => name.includes("api/cluster") && responseEnd)"""
-
 # True once an election would have had more than its normal time.
 HAS_BEEN_LEADERLESS = """() => {
   fetch("api/status").then((response) => response.json()).then(({ time, health }) => {
@@ -66,7 +62,7 @@ def test_ui_shows_member_loss_quorum_loss_and_recovery(visit, members):
 
     other.kill()
     expect(page.locator(".health")).to_have_class("health critical")
-    expect(cluster).to_contain_text("Quorum lost")
+    expect(cluster).to_contain_text(f"{stays.name} cannot reach")
     expect(cluster).to_contain_text(other.name)
     assert not opened.accessibility()
     opened.go("#/keys/config")
@@ -98,7 +94,6 @@ def test_ui_reports_a_frozen_peer_and_the_loss_of_the_member_serving_the_ui(
         os.kill(second.pid, signal.SIGCONT)
     expect(page.locator(".health")).to_have_text("3 of 3 healthy")
 
-    page.wait_for_function(KNOWS_OTHERS)
     shown.kill()
     strip = page.get_by_role("status").filter(has_text="unreachable")
     expect(strip).to_contain_text(f"{shown.name} has been unreachable for")
@@ -163,12 +158,13 @@ def test_recovery_and_a_pause_raise_no_false_alarm(visit, make_members):
         os.kill(shown.pid, signal.SIGCONT)
     wait_for_status_polls(page, 3)
     expect(headline).to_have_text("All 3 members are healthy.")
-    assert "Quorum lost" not in page.evaluate("[...texts].join()")
+    assert "no quorum" not in page.evaluate("[...texts].join()")
 
 
 def test_remote_visitor_gets_no_link_to_a_loopback_url_or_a_socket(visit, members):
     urls = ["http://127.0.0.1:1", "http://[::1]:1", "unix://kvd:1", "http://m4.test:1"]
-    others = [{"id": url, "name": url, "client_urls": [url]} for url in urls]
+    peers = [{"name": url, "url": url, "is_reachable": True} for url in urls]
+    status = json.loads(members[0].fetch("/ui/api/status")[2]) | {"peers": peers}
     remote = "http://m1.test"
     opened = visit(members[0].url)
     opened.expected.append("ERR_|Cross-Origin-Opener-Policy")
@@ -182,9 +178,9 @@ def test_remote_visitor_gets_no_link_to_a_loopback_url_or_a_socket(visit, member
         route.fulfill(response=route.fetch(url=url))
 
     page.route(f"{remote}/**", forward)
-    page.route("**/api/cluster*", lambda route: route.fulfill(json={"members": others}))
-    with page.expect_response("**/api/cluster*"):
-        opened.go()
+    page.route("**/api/status", lambda route: route.fulfill(json=status))
+    opened.go()
+    expect(page.locator(".health")).to_be_visible()
     page.route("**/api/status", lambda route: route.abort())
     expect(page.locator(".gone-strip a")).to_have_text(urls[-1:])
     page.unroute_all(behavior="ignoreErrors")
@@ -212,4 +208,5 @@ def test_ui_reports_a_full_disk(visit, make_members):
     start_without_health(member)
     page = visit(member.url, "#/cluster").page
     expect(page.locator("main#cluster")).to_contain_text("rejecting writes")
+    expect(page.locator(".health")).not_to_contain_text("1 of 1 healthy")
     expect(page.locator(".health")).to_have_class("health critical")

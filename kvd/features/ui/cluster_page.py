@@ -28,10 +28,10 @@ from kvd.features.ui.overview import ClusterOverview
 from kvd.features.ui.series import build_chart_series, choose_sample_window
 from kvd.features.ui.state_history import clip_state_history
 from kvd.frontend.admin.member_context import MemberContext
-from kvd.health.findings import Finding, Level, problem, warning
+from kvd.health.findings import Finding, Level, warning
 from kvd.health.formatting import capitalize_sentence
 from kvd.health.health import ELECTION_SECONDS, HealthSummary, check_cluster
-from kvd.health.observations import catch_up_progress
+from kvd.health.observations import healthy_members
 from kvd.health.quorum import NOT_REACHED
 
 # Positions in the result of an earlier poll.
@@ -51,8 +51,8 @@ _STATES: Final = {
     Level.WARNING: "warning",
     Level.PROBLEM: "critical",
 }
-_QUORUM_LOSS_SYMPTOMS: Final = frozenset({"quorum", "leader", "members"})
-"""Health check topics whose failures merely follow from a loss of quorum."""
+_LEADERLESS_SYMPTOMS: Final = frozenset({"quorum", "leader", "members"})
+"""Health check topics that fail whenever a member has no leader."""
 
 
 @attrs.define(eq=False)
@@ -91,7 +91,7 @@ class ClusterPage:
             *explain_lost_leadership(overview.names, overview.leaderships, samples),
         ]
         events = [item for item in events if begin <= item.time <= end]
-        events.sort(key=lambda item: item.time, reverse=True)
+        events = sorted(events, key=lambda item: item.time)[::-1]
         return {
             "now": overview.now,
             "from": begin,
@@ -151,18 +151,8 @@ class ClusterPage:
             "index": self._member.v2.index,
             "revision": self._member.v3.revision,
             "members": len(overview.records),
-            # No member is healthy without a leader, so show how many could elect one.
-            "healthy": sum(
-                seen.is_healthy and not catch_up_progress(seen, overview.observations)
-                if leader
-                else seen.is_reachable and not seen.disk_problem
-                for seen in overview.observations
-            ),
-            "unreachable": [
-                seen.member.member_id
-                for seen in overview.observations
-                if not seen.is_reachable
-            ],
+            "healthy": len(healthy_members(overview.observations)),
+            "peers": overview.peers_json(),
             "leader": leader and leader["name"],
             "health": {
                 "state": _STATES[health.level],
@@ -239,31 +229,25 @@ def _findings_to_show(
         # reaches members through their peer URLs.
         if found.level is not Level.OK and found.advice != NOT_REACHED
     ]
-    causes = [found for found in findings if found.about not in _QUORUM_LOSS_SYMPTOMS]
+    causes = [found for found in findings if found.about not in _LEADERLESS_SYMPTOMS]
     if summary.is_transient:
         findings = [found for found in causes if found.about != "links"]
     elif summary.failure_tolerance < 0:
-        findings = [*_quorum_loss_advice(cluster), *causes]
+        quorum = [found for found in findings if found.about == "quorum"]
+        findings = [*quorum, *_last_leader_hint(cluster), *causes]
     return sorted(findings, key=lambda found: found.level is not Level.PROBLEM)
 
 
-def _quorum_loss_advice(cluster: ClusterOverview) -> Iterator[Finding]:
-    """Yield recovery advice for a lost quorum, naming the last leader if it is down."""
+def _last_leader_hint(cluster: ClusterOverview) -> Iterator[Finding]:
+    """Name the last leader if it is unreachable, which only a member remembers."""
     leader = cluster.last_leader_if_unreachable()
     if leader is not None:
-        yield problem(
-            "quorum",
-            f"check {leader} first",
-            "it was the last known leader, so it probably has the newest data. Check "
-            "that its machine is running, and look for an error at the end of its log",
+        yield warning(
+            "leader",
+            f"{leader} was the last known leader",
+            "if it is down, it probably has the newest data, and the end of its server "
+            "log may say why it stopped",
         )
-    yield warning(
-        "quorum",
-        "if the missing members' data is permanently lost",
-        "do not start them with empty data directories. Follow the "
-        "--force-new-cluster procedure "
-        "(docs/operations/disaster-recovery.rst, Majority failure)",
-    )
 
 
 def _backup_status_json(overview: ClusterOverview) -> dict[str, float] | None:

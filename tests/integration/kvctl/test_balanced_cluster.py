@@ -64,7 +64,7 @@ def test_each_failure_changes_the_verdict_behind_one_balancer(balanced):
     assert kvctl("--api", "2", "set", "/a", "1").status == 0
     report = kvctl("check").out
     assert "All 3 members are healthy" in report
-    assert "Quorum lost" not in report
+    assert "No quorum is reachable" not in report
     assert "force-new-cluster" not in report
 
     members[2].kill()
@@ -73,4 +73,4 @@ def test_each_failure_changes_the_verdict_behind_one_balancer(balanced):
 
     members[1].kill()
     wait_for_output("cluster-health", "cluster is unavailable")
-    wait_for_output("check", "Quorum lost")
+    wait_for_output("check", "No quorum is reachable")

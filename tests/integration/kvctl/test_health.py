@@ -65,7 +65,7 @@ def test_verdicts_through_one_port_with_mutual_tls_and_authentication(
     # The user may not read the key, and that denial must not pass for a quorum.
     assert run_kvctl(*flags, "--total-timeout=1s", "endpoint", "health").status == 1
     assert wait_for("cluster is unavailable", *flags, "cluster-health").status == 5
-    assert wait_for("Quorum lost", *flags, "check").status == 1
+    assert wait_for("No quorum is reachable", *flags, "check").status == 1
 
 
 def test_check_fails_if_an_emptied_member_leads_a_second_cluster(members, tmp_path):

@@ -3,6 +3,7 @@
 import pytest
 
 from kvd.health.health import check_cluster, may_be_electing, summarize_health
+from kvd.health.observations import healthy_members
 from tests.unit.cli.kvctl.observations import (
     healthy_observation,
     make_member,
@@ -57,12 +58,15 @@ def cluster(size=3, *, silent=0, **last):
         (
             cluster(3, silent=2),
             {},
-            "problem: Quorum lost: 2 of 3 members are unreachable.",
+            (
+                "problem: No quorum is reachable from here: etcd-2 and etcd-3 are "
+                "unreachable."
+            ),
         ),
         (
             cluster(2, silent=1),
             {},
-            "problem: Quorum lost: 1 of 2 members is unreachable.",
+            "problem: No quorum is reachable from here: etcd-2 is unreachable.",
         ),
         (
             cluster(3, silent=2),
@@ -132,17 +136,23 @@ def test_health_summary_describes_each_cluster_state(members, other, expected_su
         (
             cluster(2, silent=1),
             -1,
-            "Writes fail until you start it, then resume automatically.",
+            "Writes fail here until it can be reached.",
         ),
         (
             cluster(3, silent=2),
             -1,
-            "Writes fail until you start 1 of them, then resume automatically.",
+            (
+                "If they are running, they may still accept writes. "
+                "Writes fail here until 1 of them can be reached."
+            ),
         ),
         (
             cluster(5, silent=4),
             -2,
-            "Writes fail until you start 2 of them, then resume automatically.",
+            (
+                "If they are running, they may still accept writes. "
+                "Writes fail here until 2 of them can be reached."
+            ),
         ),
     ],
 )
@@ -181,7 +191,7 @@ def test_cluster_without_a_leader_is_an_outage_to_an_outside_observer():
     summary = summarize_health([*members, observe("c", reachable=False)])
     assert (summary.level.value, summary.title) == (
         "problem",
-        "The cluster has no leader.",
+        "No reachable member has a leader.",
     )
 
 
@@ -220,3 +230,18 @@ def test_only_a_missing_majority_is_advised_to_force_a_new_cluster(
     ]
     assert may_be_electing(members) == has_majority
     assert ("force-new-cluster" in str(check_cluster(members))) != has_majority
+
+
+def test_summary_counts_a_learner_like_the_count_of_healthy_members():
+    members = [*cluster(3), observe("etcd-4", votes=False)]
+    summary = summarize_health(members)
+    assert len(healthy_members(members)) == 4
+    assert summary.title == "All 4 members are healthy."
+    assert summary.advice.endswith("tolerate 1 failure. etcd-4 does not vote.")
+
+
+@pytest.mark.parametrize("state", [{"store_is_full": True}, {"metrics": FULL}])
+def test_member_that_rejects_writes_is_called_healthy_in_no_count(state):
+    members = cluster(3, **state)
+    assert len(healthy_members(members)) == 2
+    assert check_cluster(members)[0].message == "3 of 3 voting members are available"

@@ -1,12 +1,6 @@
 // The application: the header, the current screen and the footer.
 
-import {
-  isGuardDenial,
-  membersSource,
-  meSource,
-  scopeOf,
-  statusSource,
-} from "./data/member.js";
+import { isGuardDenial, meSource, scopeOf, statusSource } from "./data/member.js";
 import { useQuery } from "./data/query.js";
 import { nameText } from "./lib/names.js";
 import { navigate } from "./lib/paths.js";
@@ -54,7 +48,7 @@ function useDocumentTitle(screen, route, me) {
 function Main({ screen, prompt, denied, route, me, canEdit }) {
   if (denied) return html`<${AccessDenied} query=${denied} />`;
   if (prompt.isOpen) {
-    return html`<${SignInForm} reason=${prompt.reason} onSignedIn=${prompt.close} />`;
+    return html`<${SignInForm} reason=${prompt.reason} onDone=${prompt.close} />`;
   }
   if (!me) return html`<main class="now"><${Waiting} /></main>`;
   return html`
@@ -70,7 +64,6 @@ function App() {
   const meQuery = useQuery(meSource);
   const me = meQuery.data;
   const statusQuery = useQuery(me && statusSource);
-  const members = useQuery(statusQuery.data && membersSource);
   const hash = useHash();
   const defaultRoot = me?.default_api ?? "v2";
   const route = useMemo(() => readRoute(hash, defaultRoot), [hash, defaultRoot]);
@@ -107,7 +100,7 @@ function App() {
       canEdit=${editMode.isEnabled}
     />
     <${Footer} me=${me} isConnected=${!failed} />
-    ${failed && html`<${Outage} query=${failed} me=${me} members=${members.data} />`}
+    ${failed && html`<${Outage} query=${failed} me=${me} />`}
     ${isHelpOpen && help}`;
 }
 

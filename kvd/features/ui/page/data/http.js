@@ -1,7 +1,13 @@
 // Requests to the member. All URLs are relative, so any path prefix works.
 
 import { format } from "../lib/format.js";
-import { basicAuthorization, credentials, promptSignIn, session } from "./session.js";
+import {
+  basicAuthorization,
+  credentials,
+  hasLostQuorum,
+  promptSignIn,
+  session,
+} from "./session.js";
 
 const SILENCE_MS = 20_000;
 // A browser responds to these challenges with its password dialog.
@@ -9,13 +15,28 @@ const DIALOG_CHALLENGE = /(^|,)\s*(basic|digest|negotiate|ntlm)\b/i;
 
 const DENIED = "Permission denied";
 const TIMED_OUT = "The cluster did not respond in time.";
+const LEARNER = "This member is a learner, which only reads keys until it is promoted.";
+const LEARNER_ERROR = /^etcdserver: rpc not supported for learner/;
 // etcd's error texts, and the UI's words for them. The first match applies.
 const REWORDINGS = [
   [/^The request requires user authentication: Insufficient credentials/, DENIED],
   [/^etcdserver: permission denied/, DENIED],
   [/^(Raft Internal Error: )?etcdserver: request timed out.*/, TIMED_OUT],
+  [LEARNER_ERROR, LEARNER],
   [/^(Raft Internal Error: )?etcdserver: /, "The member reports: "],
 ];
+
+// The keys are codes of ApiError.
+const BRIEF_REASONS = {
+  compacted: "compacted",
+  forbidden: "permission denied",
+  learner: "not on a learner",
+  "no-response": "no response",
+  "not-sent": "member not ready",
+  "too-large": "too large",
+  unauthenticated: "not signed in",
+  unavailable: "member unavailable",
+};
 
 /** The headers that make the member send heartbeats on an idle watch. */
 export const HEARTBEATS = { "Kvd-Heartbeat": "true" };
@@ -36,8 +57,19 @@ export class ApiError extends Error {
     const rewording = REWORDINGS.find(([pattern]) => pattern.test(message));
     super(rewording ? message.replace(...rewording) : message);
     this.status = status;
-    this.code = code;
+    this.code = LEARNER_ERROR.test(message) ? "learner" : code;
     this.details = details;
+  }
+
+  /** The reason in a few words, for a table cell or the footer. */
+  get brief() {
+    if (this.status === 503 && hasLostQuorum()) return "no leader";
+    return BRIEF_REASONS[this.code] ?? `HTTP status ${this.status}`;
+  }
+
+  /** Whether another member may serve the request that this one could not. */
+  get isLocal() {
+    return this.status === 503 || this.code === "learner";
   }
 }
 
@@ -167,7 +199,7 @@ export async function requestPublic(path, init, context) {
   // A starting member would hold the request, and one of the browser's six connections.
   if (!session.me.serving) {
     const message =
-      "This member cannot serve keys until the cluster has elected a leader.";
+      "This member cannot serve keys until it has found a leader and caught up.";
     throw new ApiError(503, "not-sent", message);
   }
   return new Exchange(context).send(`../${path}`, init);
@@ -190,6 +222,7 @@ export async function requestPrivate(path, context, login) {
   if (code === "sign-in" && !login && init.headers.Authorization) {
     credentials.clear();
     credentials.wereRejected = true;
+    promptSignIn();
     throw new ApiError(response.status, "signed-out", error);
   }
   if (code === "sign-in") promptSignIn(error);

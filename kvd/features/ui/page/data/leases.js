@@ -18,6 +18,7 @@ const CONTENDERS_SHOWN = 5;
 const ID_DIGITS = 16;
 const LIST_MS = 2000;
 const RENDER_MS = 1000;
+const NO_LEADER = "This member has no leader, and only the leader knows a lease's TTL.";
 
 // A lock or election named NAME is a queue of keys NAME/LEASE, each attached to the
 // lease with that hexadecimal ID. A reader's key is NAME/read-LEASE, and a semaphore's
@@ -40,7 +41,7 @@ export const leaseTimesSource = (lease) => ({
   isOutdated: isTtlOutdated,
   async load(context) {
     // The request would wait for a leader, and occupy a connection meanwhile.
-    if (hasLostQuorum()) throw new ApiError(503, "unavailable", "There is no leader.");
+    if (hasLostQuorum()) throw new ApiError(503, "unavailable", NO_LEADER);
     const { TTL = 0, grantedTTL = 0 } = await callV3(
       "lease/timetolive",
       { ID: lease },

@@ -321,15 +321,15 @@ export function useReportedStatus(status) {
 /**
  * Summarize all that is on the screen. Old data was last current at the time `since`.
  *
- * @returns {{state: "failed" | "old" | "loading" | "live", since?: number}}
+ * @returns {{state: "failed" | "old" | "loading" | "live", since?: number,
+ *   error?: ApiError}}
  */
 export function screenFreshness() {
   const feeds = [...queriesOfViews("shown"), ...watchStatuses];
   const inState = (...states) => feeds.filter(({ state }) => states.includes(state));
   // A screen that says "Permission denied" is up to date.
-  if (inState("failed").some(({ error }) => error.code !== "forbidden")) {
-    return { state: "failed" };
-  }
+  const failed = inState("failed").find(({ error }) => error.code !== "forbidden");
+  if (failed) return { state: "failed", error: failed.error };
   const times = inState("outdated", "paused").map((feed) => feed.currentAt);
   const since = Math.min(Date.now(), ...times);
   if (elapsedSince(since) > OLD_MS) return { state: "old", since };

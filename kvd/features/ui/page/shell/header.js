@@ -49,16 +49,20 @@ function ThemeSwitch() {
     </button>`;
 }
 
-function Health({ members, healthy, leader, health }) {
+function Health({ members, healthy, peers, leader, health }) {
+  // A member without a leader knows whom it reaches, but not how the others fare.
+  const count = leader
+    ? healthy
+    : members - peers.filter((it) => !it.is_reachable).length;
   const className = HEALTH_CLASSES[health.state] ?? "health";
   const dots = Array.from(
     { length: members },
-    (_, position) => html`<i class=${position < healthy ? "" : "gone"} />`,
+    (_, position) => html`<i class=${position < count ? "" : "gone"} />`,
   );
   return html`
     <a class=${className} href="#/cluster" title=${health.title}>
       <span class="dots" aria-hidden="true">${dots}</span>
-      <span>${healthy} of ${members}${leader ? " healthy" : ", no leader"}</span>
+      <span>${count} of ${members} ${leader ? "healthy" : "reachable"}</span>
     </a>`;
 }
 

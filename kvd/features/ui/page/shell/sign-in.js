@@ -18,7 +18,11 @@ export function useSignInPrompt(hash, me) {
   // Navigation or a new login dismisses the form, unless there is nothing else to show.
   useLayoutEffect(() => {
     if (me) close();
-  }, [hash, me?.user]);
+  }, [hash]);
+  useLayoutEffect(() => {
+    // A user who has just become a guest must first learn why.
+    if (me && !credentials.wereRejected) close();
+  }, [me?.user]);
   useLayoutEffect(() => {
     if (me?.authentication === false) close();
   }, [me?.authentication]);
@@ -26,20 +30,34 @@ export function useSignInPrompt(hash, me) {
 }
 
 /** The form for a user name and a password. `reason` says why it has appeared. */
-export function SignInForm({ reason, onSignedIn }) {
+export function SignInForm({ reason, onDone }) {
   const [problem, setProblem] = useState(
     credentials.wereRejected ? LOGIN_ENDED : reason,
   );
+  const [isWaiting, setWaiting] = useState(false);
+  const continueAsGuest = () => {
+    credentials.wereRejected = false;
+    onDone();
+  };
   const submit = async (event) => {
     event.preventDefault();
+    if (isWaiting) return;
+    setProblem("");
+    setWaiting(true);
     const { user, password } = event.target.elements;
     try {
       await signIn({ user: user.value, password: password.value });
-      onSignedIn();
+      onDone();
     } catch (error) {
       setProblem(error.message);
+    } finally {
+      setWaiting(false);
     }
   };
+  const guestButton = html`
+    <button type="button" class="button plain" onClick=${continueAsGuest}>
+      Continue as a guest
+    </button>`;
   return html`
     <main class="screen" id="sign-in" aria-label="Sign in">
       <form onSubmit=${submit}>
@@ -62,7 +80,10 @@ export function SignInForm({ reason, onSignedIn }) {
           />
         </label>
         <p class="problem" role="alert">${problem}</p>
-        <button class="button">Sign in</button>
+        <button class="button" aria-disabled=${isWaiting} aria-live="polite">
+          ${isWaiting ? "Signing in…" : "Sign in"}
+        </button>
+        ${credentials.wereRejected && guestButton}
       </form>
     </main>`;
 }

@@ -3,11 +3,42 @@
 import { secondsLeft, stores } from "../data/keys.js";
 import { leaseTimesSource } from "../data/leases.js";
 import { useQuery } from "../data/query.js";
-import { session } from "../data/session.js";
+import { hasLostQuorum, session } from "../data/session.js";
 import { format } from "../lib/format.js";
+import { withSlash } from "../lib/paths.js";
 import { html, useNow } from "../lib/preact.js";
 import { Button } from "./controls.js";
 import { Name } from "./name.js";
+
+const LOOPBACK_HOST = /^((.+\.)?localhost\.?|127(\.\d+){3}|0\.0\.0\.0|\[::1?\])$/;
+
+/** For a remote visitor, a loopback URL would open something on their own machine. */
+function isBrowsable(url) {
+  if (!/^https?:/.test(url) || !URL.canParse(url)) return false;
+  return (
+    LOOPBACK_HOST.test(location.hostname) || !LOOPBACK_HOST.test(new URL(url).hostname)
+  );
+}
+
+/**
+ * Links to the current view on the other members.
+ *
+ * A member without a leader may be the one that is cut off, so it also offers the
+ * members that it cannot reach.
+ */
+export function OtherMembers() {
+  const links = (session.status?.peers ?? [])
+    .filter((peer) => (peer.is_reachable || hasLostQuorum()) && isBrowsable(peer.url))
+    .map(
+      ({ name, url }) =>
+        html` <a href="${withSlash(url)}ui/${location.hash}">${name}</a>`,
+    );
+  if (!links.length) return null;
+  return html`<span class="other-members">Try another member:${links}</span>`;
+}
+
+/** Return a few words about an error. One that is no ApiError is a bug in the page. */
+export const briefReason = (error) => error.brief ?? "error in the page";
 
 /** Gray bars in the place of content that is loading. */
 export const Waiting = () => html`
@@ -16,14 +47,16 @@ export const Waiting = () => html`
 /** A short text in the place of a detail that is loading, or has an `error`. */
 export const Pending = ({ error }) =>
   error
-    ? html`<span class="problem" title=${error.message}>failed</span>`
+    ? html`<span class="problem" title=${error.message}>${briefReason(error)}</span>`
     : html`<span class="pending" title="Loading">…</span>`;
 
 /** The text of the row that stands for the rest of a list. */
 export function PendingRows({ query }) {
   if (!query.error) return html`<span class="dim">Loading…</span>`;
   const { message } = query.error;
-  const text = query.isRetrying ? "Failed to load. Retrying…" : message;
+  const text = query.isRetrying
+    ? `Failed to load: ${briefReason(query.error)}. Retrying…`
+    : message;
   return html`<span class="problem" title=${message}>${text}</span>`;
 }
 
@@ -41,9 +74,10 @@ export function Failure({ feeds }) {
   const nextStep = failed.isRetrying
     ? html`<span>Retrying…</span>`
     : html`<${RefreshButton} query=${failed}>Try again<//>`;
+  const { message, isLocal } = failed.error;
   return html`
     <p class="notice" role="alert">
-      <span>${failed.error.message}</span> ${nextStep}
+      <span>${message} ${isLocal && html`<${OtherMembers} />`}</span> ${nextStep}
     </p>`;
 }
 

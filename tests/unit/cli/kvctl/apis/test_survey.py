@@ -196,7 +196,7 @@ def test_healthy_members_behind_one_balancer_have_no_problem(per_request):
 def test_lost_quorum_is_reported_behind_one_balancer():
     seen = observe_through_balancer(a1=False)
     assert "quorum" in problems(seen)
-    assert summarize_health(seen).title.startswith("Quorum lost")
+    assert summarize_health(seen).title.startswith("No quorum is reachable")
 
 
 @pytest.mark.parametrize("per_request", [False, True])

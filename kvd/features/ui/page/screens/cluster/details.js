@@ -14,7 +14,6 @@ const CLIENT_ORDERS = { quota: "written_bytes", space: "written_bytes", limits: 
 const formatLatency = (ms) => (ms == null ? "" : milliseconds(ms).join(" "));
 
 const COLUMNS = {
-  Version: (member) => member.version,
   Applied: (member) => format.number(member.applied),
   Lag: (member) => format.number(member.lag),
   fsync: (member) => formatLatency(member.fsync_ms),
@@ -23,6 +22,7 @@ const COLUMNS = {
   Memory: (member) => format.bytes(member.memory),
   "Disk free": (member) => format.bytes(member.disk_free),
   Uptime: (member) => format.duration(member.uptime),
+  Version: ({ version }) => version && html`<span class="version">${version}</span>`,
 };
 
 const CatchUp = ({ done, of: total }) => html`
