@@ -1,13 +1,22 @@
-"""A login ends when it should, and a tab follows changes of authentication."""
+"""
+A login ends when it should, and a tab follows changes of authentication.
+
+These tests also run in Firefox, whose events for leaving a page and for the Back button
+differ from Chromium's.
+"""
 
 from __future__ import annotations
 
+import shutil
+from contextlib import closing
+
 import pytest
-from playwright.sync_api import expect
 
 from kvd.client.sync import Client
 from tests.browser.data import put, put_v3, write
-from tests.browser.visit import sign_in
+from tests.browser.firefox import launch_firefox
+from tests.browser.tabs import ChromiumTab, FirefoxTab
+from tests.integration.conftest import require
 from tests.support.guarded_site import enable_auth
 
 KEY = "#/v3/anna/key"
@@ -20,71 +29,93 @@ def member(make_members):
     return member
 
 
-@pytest.fixture
-def opened(visit, member):
-    opened = visit(member.url, KEY)
-    opened.expected.append("40[013]")
-    return opened
+@pytest.fixture(scope="module")
+def firefox(tmp_path_factory):
+    program = shutil.which("firefox-esr")
+    require(program is not None, "firefox-esr")
+    with launch_firefox(program, tmp_path_factory.mktemp("firefox")) as session:
+        yield session
 
 
-def expect_key(page):
-    expect(page.locator("#keys .lines")).to_have_text("private")
+@pytest.fixture(params=["chromium", "firefox"])
+def tab(request, member):
+    if request.param == "firefox":
+        with closing(FirefoxTab(request.getfixturevalue("firefox"))) as tab:
+            tab.open(f"{member.url}/ui/{KEY}")
+            yield tab
+    else:
+        opened = request.getfixturevalue("visit")(member.url, KEY)
+        opened.expected += ["40[013]", "favicon"]
+        yield ChromiumTab(opened)
+        opened.requests.clear()  # They may have gone to two hosts.
 
 
-def test_signing_out_at_one_address_ends_the_login_at_another(opened, member, link):
-    page = opened.page
+def expect_key(tab, value="private"):
+    tab.expect_text("#keys .lines", value)
+
+
+def expect_signed_out(tab):
+    tab.expect_text("#sign-in", "User name")
+    assert "private" not in tab.text_of("body")
+    assert tab.evaluate("sessionStorage.length") == 0
+
+
+def test_signing_out_at_one_address_ends_the_login_at_another(tab, member, link):
     enable_auth(member)
-    sign_in(page, "root")
-    expect_key(page)
-    page.reload()
-    expect_key(page)
-    page.goto(f"{link.url}/ui/{KEY}")
-    sign_in(page, "root")
-    page.get_by_role("button", name="root").click()
-    page.get_by_role("button", name="Sign out").click()
-    page.go_back()
-    opened.requests.clear()  # They went to two hosts.
-    expect(page.get_by_label("User name")).to_be_visible()
-    assert page.evaluate("sessionStorage.length") == 0
+    tab.sign_in("root")
+    expect_key(tab)
+    tab.reload()
+    if not tab.evaluate("'onpageswap' in window"):  # A reload then looks like leaving.
+        tab.sign_in("root")
+    expect_key(tab)
+    tab.open(f"{link.url}/ui/{KEY}")
+    tab.sign_in("root")
+    tab.click("root")
+    tab.click("Sign out")
+    expect_signed_out(tab)
+    tab.go_back()
+    assert tab.evaluate("location.origin") == member.url
+    expect_signed_out(tab)
 
 
-def test_leaving_the_page_removes_the_stored_password(opened, member):
+def test_leaving_the_page_removes_the_stored_password(tab, member):
     enable_auth(member)
-    sign_in(opened.page, "root")
-    expect_key(opened.page)
-    opened.expected.append("favicon")
-    opened.page.goto(f"{member.url}/version")
-    assert opened.page.evaluate("sessionStorage.length") == 0
+    tab.sign_in("root")
+    expect_key(tab)
+    tab.open(f"{member.url}/metrics")
+    assert tab.evaluate("sessionStorage.length") == 0
+    tab.go_back()
+    expect_signed_out(tab)
 
 
-def test_tab_follows_a_new_password_and_the_end_of_authentication(opened, member):
-    page = opened.page
+def test_tab_follows_a_new_password_and_the_end_of_authentication(tab, member):
     enable_auth(member)
-    sign_in(page, "anna")
-    expect_key(page)
+    tab.sign_in("anna")
+    expect_key(tab)
     with Client([member.url], auth=("root", "secret")) as root:
         root.call("auth/user/changepw", {"name": "anna", "password": "new"})
-        expect(page.get_by_role("alert")).to_contain_text("password was changed")
-        page.get_by_role("link", name="Cluster").click()
-        expect(page.locator("h1")).to_contain_text("is healthy")
-        page.go_back()
-        sign_in(page, "anna", "new")
-        expect_key(page)
+        tab.expect_text("#sign-in", "password was changed")
+        tab.click("Cluster")
+        tab.expect_text("h1", "is healthy")
+        tab.go_back()
+        tab.sign_in("anna", "new")
+        expect_key(tab)
         root.call("auth/disable", {})
     put_v3(member, {"anna/key": "public"})
-    expect(page.locator("#keys .lines")).to_have_text("public")
-    page.get_by_role("button", name="anna").click()
-    page.get_by_role("button", name="Sign out").click()
-    expect(page.locator("#keys .lines")).to_have_text("public")
+    expect_key(tab, "public")
+    tab.click("anna")
+    tab.click("Sign out")
+    expect_key(tab, "public")
 
 
-def test_root_of_v2_alone_reads_both_key_spaces(opened, member):
-    put(member, "/key", "private")
+def test_root_of_v2_alone_reads_both_key_spaces(tab, member):
+    put(member, "/key", "of v2")
     write(member, "PUT", "/v2/auth/users/root", '{"user":"root","password":"secret"}')
     write(member, "PUT", "/v2/auth/enable")
-    page = opened.go("#/keys/key")
-    sign_in(page, "root")
-    expect_key(page)
-    page.goto(f"{member.url}/ui/{KEY}")
-    expect(page.locator("article h1")).to_have_text("v3 anna/key")
-    expect_key(page)
+    tab.open("about:blank")
+    tab.open(f"{member.url}/ui/#/keys/key")
+    tab.sign_in("root")
+    expect_key(tab, "of v2")
+    tab.open(f"{member.url}/ui/{KEY}")
+    tab.expect_text("article h1", "v3 anna/key")
+    expect_key(tab)

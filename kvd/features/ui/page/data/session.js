@@ -1,28 +1,39 @@
 import { binaryOf } from "../lib/bytes.js";
 import { INDEX_TERMS } from "../lib/paths.js";
 
-// The password and the v3 token last only while this tab stays on this page.
+/** Return a stand-in for `sessionStorage` that ends with this page. */
+function memoryStorage() {
+  const items = new Map();
+  return {
+    getItem: (key) => items.get(key) ?? null,
+    setItem: (key, value) => items.set(key, value),
+    removeItem: (key) => items.delete(key),
+  };
+}
+
+// The password and the v3 token last only while this tab stays on this page. Each
+// member is an origin with its own storage, which signing out at another member cannot
+// reach. A login is therefore stored for a reload only if "pageswap" can remove it when
+// the page is left. Firefox copies the storage for the next page before "pagehide".
 const STORAGE_KEY = `kvd${location.pathname}`;
+const storage = "onpageswap" in window ? sessionStorage : memoryStorage();
 
 /** The stored `{user, password, token}`. `get` returns null if there are none. */
 export const credentials = {
-  get: () => JSON.parse(sessionStorage.getItem(STORAGE_KEY)),
+  get: () => JSON.parse(storage.getItem(STORAGE_KEY)),
   set(login) {
     credentials.wereRejected = false;
-    sessionStorage.setItem(STORAGE_KEY, JSON.stringify(login));
+    storage.setItem(STORAGE_KEY, JSON.stringify(login));
   },
-  clear: () => sessionStorage.removeItem(STORAGE_KEY),
+  clear: () => storage.removeItem(STORAGE_KEY),
   /** Whether the last ones were cleared because they had stopped working. */
   wereRejected: false,
 };
 
-// Each member is an origin with its own storage, which signing out at another member
-// cannot reach. A login therefore survives a reload, but not leaving the page. Browsers
-// without "pageswap" forget it when they come back.
 addEventListener("pageswap", ({ activation }) => {
   if (activation?.navigationType !== "reload") credentials.clear();
 });
-addEventListener("pageshow", ({ persisted }) => {
+addEventListener("pagehide", ({ persisted }) => {
   if (persisted) credentials.clear();
 });
 if (performance.getEntriesByType("navigation")[0]?.type !== "reload") {
