@@ -13,6 +13,7 @@ from threading import Thread
 import pytest
 
 from kvd.cli.kvctl.completion import SHELLS
+from kvd.net.cluster_identity import PROBES
 from tests.integration.conftest import require
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.support.servers import missing_tools
@@ -155,7 +156,8 @@ def test_bash_offers_no_candidates_for_free_form_values(bash):
 def test_bash_key_completion_uses_the_typed_endpoint_flags(bash, server):
     found = bash(f"kvctl --endpoints {server.url},http://i:2 --no-sync get /a/b")
     assert found == ["/a/bee/", "/a/b\\ c"]
-    assert [path for path in server.sent if path != "/version"] == ["/v2/keys/a"]
+    probes = {probe.target.partition("?")[0] for probe in PROBES}
+    assert [path for path in server.sent if path not in probes] == ["/v2/keys/a"]
 
 
 def test_bash_adds_no_space_after_a_directory_key(bash, server):
