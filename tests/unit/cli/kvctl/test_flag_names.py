@@ -182,7 +182,7 @@ def value_type(option):
         return bool
     if isinstance(option.type, click.Choice):
         return str
-    is_duration = getattr(option.type, "func", None) is flags.duration
+    is_duration = getattr(option.type, "func", None) in {flags.duration, flags.moment}
     return type(option.type.convert("1s" if is_duration else "1", None, None))
 
 

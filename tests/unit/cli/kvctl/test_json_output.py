@@ -44,6 +44,7 @@ EXAMPLES = {
     "3 get": "/k",
     "3 del": "/k",
     "3 history": "/k",
+    "3 undo": "2",
     "3 watch": "/k --rev 1",
     "3 apply": "tree /app/",
     "2 export": "new.jsonl",
