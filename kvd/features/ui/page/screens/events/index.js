@@ -135,20 +135,25 @@ function usePointerActivity() {
 }
 
 /** Expand the row that the URL links to, and keep it in place as newer ones arrive. */
-function useLinkedRow({ log, filter: { at, key }, rows, scrollerRef }, setExpanded) {
+function useLinkedRow({ log, filter, rows, scrollerRef, expanded }, setExpanded) {
+  const { at, key } = filter;
   const position = rows.findIndex(
     ({ index, path, note }) => index === at && !note && path === (key ?? path),
   );
   const previous = useRef(position);
   useLayoutEffect(() => {
     setExpanded(rows[position] ?? null);
-    if (position >= 0) scrollToRow(scrollerRef.current, position);
     previous.current = position;
   }, [log, position >= 0]);
   useLayoutEffect(() => {
     scrollByRows(scrollerRef.current, position - previous.current);
     previous.current = position;
   }, [position]);
+  // The details of the last rows can be scrolled into view only once they are rendered.
+  const isExpanded = expanded === rows[position];
+  useLayoutEffect(() => {
+    if (isExpanded) scrollToRow(scrollerRef.current, position);
+  }, [isExpanded]);
 }
 
 /** Keep the page from saying "Live" while the list `isHoldingBack` new events. */
@@ -175,7 +180,7 @@ function usePausableList(log, filter) {
     (isPaused || isPointerMoving) && !filter.at,
   );
 
-  useLinkedRow({ log, filter, rows, scrollerRef }, setExpanded);
+  useLinkedRow({ log, filter, rows, scrollerRef, expanded }, setExpanded);
 
   const onToggle = (row) => {
     const next = row === expanded ? null : row;

@@ -17,6 +17,7 @@ import { Name } from "../../widgets/name.js";
 import { Sidebar } from "../../widgets/sidebar.js";
 import { Ttl } from "../../widgets/status.js";
 import { Facts } from "../../widgets/table.js";
+import { describeContents } from "./entries.js";
 
 /** When an Entry expires, given the result of `useExpiringEntry`. */
 export function Expiry({ entry, expiring }) {
@@ -40,6 +41,8 @@ function EntryFacts({ entry, expiring }) {
     ["Version", format.number(entry.version)],
     [expiring && expiring !== entry ? "Inherited TTL" : "TTL", ttl],
     ["Lease", lease && html`<span class="mono">${leaseId(lease)}</span>`],
+    // Not for a v2 directory that can be deleted, whose form also counts nested keys.
+    ["Contents", entry.modified === undefined && describeContents(entry)],
     ["Size", format.bytes(entry.size)],
   ];
   return html`<${Facts} facts=${facts} />`;
@@ -87,15 +90,12 @@ const Commands = ({ entry }) => html`
 export function About({ entry, expiring, member, onQuorumRead }) {
   const wasRead = entry && entry.kind !== "missing" && entry.isReadable !== false;
   if (!wasRead) return html`<aside class="aside" />`;
-  const details = html`
-    <section>
-      <h2>${capitalize(entry.kind)} details</h2>
-      <${EntryFacts} entry=${entry} expiring=${expiring} />
-    </section>`;
-  // A v3 directory and the top of v2 are not stored, so they have no metadata.
   return html`
     <${Sidebar} label="Details and commands">
-      ${entry.modified !== undefined && details}
+      <section>
+        <h2>${capitalize(entry.kind)} details</h2>
+        <${EntryFacts} entry=${entry} expiring=${expiring} />
+      </section>
       <section>
         <h2>Read consistency</h2>
         <${Consistency} entry=${entry} member=${member} onQuorumRead=${onQuorumRead} />
