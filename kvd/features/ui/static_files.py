@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterator
-from functools import cached_property
+from collections.abc import Iterator, Mapping
+from functools import cache, cached_property
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -86,15 +86,25 @@ def _list_files(directory: Path) -> Iterator[Path]:
         yield from _list_files(path) if path.is_dir() else [path]
 
 
+@cache
+def load_static_files() -> Mapping[str, StaticFile]:
+    """
+    Return the files by URL path relative to ``/ui/``. Only the first call reads them.
+
+    A member calls this as it starts, so that the files always match the running code.
+    """
+    return {
+        path.relative_to(STATIC_DIRECTORY).as_posix(): StaticFile(path)
+        for path in _list_files(STATIC_DIRECTORY)
+        if path.is_file()
+    }
+
+
 class StaticFiles:
     """Serves the static files of the web UI below ``/ui/``."""
 
     def __init__(self) -> None:
-        self._files = {  # the static files, by URL path relative to /ui/
-            path.relative_to(STATIC_DIRECTORY).as_posix(): StaticFile(path)
-            for path in _list_files(STATIC_DIRECTORY)
-            if path.is_file()
-        }
+        self._files = load_static_files()
 
     def respond(self, request: Request) -> Response:
         """Respond with the requested file, or with 404 or 405."""

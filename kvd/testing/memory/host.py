@@ -71,6 +71,9 @@ class MemoryService(KvdService):
         """The member's components, or None until it has loaded its data."""
         return self._components
 
+    async def _release_data(self) -> None:
+        """Keep the data, so that a test can inspect the parts of a stopped member."""
+
     def _environment(self) -> Environment:
         random = self._host.random
         return attrs.evolve(

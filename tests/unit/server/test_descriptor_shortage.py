@@ -12,7 +12,7 @@ import pytest
 
 from kvd.base.process import allocator
 from kvd.errors import StorageError
-from kvd.features.ui.static_files import StaticFiles
+from kvd.features.ui.static_files import load_static_files
 from tests.unit.server.cluster_helpers import SNAP, WAL, Cluster
 
 # The methods of RealDisk that open a file or a directory.
@@ -165,4 +165,4 @@ def test_web_ui_does_not_take_an_unreadable_directory_for_an_empty_one(monkeypat
         patch.setattr(os, "listdir", fail)
         patch.setattr(os, "scandir", fail)
         with pytest.raises(OSError, match="Too many open files"):
-            StaticFiles()
+            load_static_files.__wrapped__()
