@@ -524,7 +524,7 @@ def restored_alone(site):
     site.restore(ONLY_MEMBER, omit=MEMBER_OPTIONS)
 
 
-@row("A copy of the data of a cluster's only voter")
+@row("A copy of a member's data")
 def copied(site):
     site.run_once()
     site.options["data-dir"] = str(shutil.copytree(site.data, site.other))
