@@ -160,7 +160,9 @@ def go_back(operator, restored, survivor):
     """Start the hosts in ``restored``, by name, on old disks beside the survivor."""
     hosts, name = [*restored.values()], min(restored)
     start = "systemctl start --no-block kvd", "systemctl start kvd"
-    run_on(hosts, "systemctl stop kvd", 'cp -a "$data" night', *start)
+    # Without that file, the copy passes for the original, as a disk snapshot does.
+    snapshot = 'cp -a "$data" night; rm night/member/born'
+    run_on(hosts, "systemctl stop kvd", snapshot, *start)
     for key in ("/day/1", "/day/2", "/day/3"):
         put_on(operator, "kvd1", key)
     run_on([survivor], "systemctl restart kvd", "systemctl stop kvd")
