@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
+from base64 import b64encode
 from contextlib import closing
 from http.client import HTTPConnection
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -132,3 +134,17 @@ def test_avatar_outranks_the_token_of_root(protected, name, guard, status):
     with closing(HTTPConnection(HOST, protected.location.peer_port)) as connection:
         connection.request("POST", f"/{guard}/v3/kv/put", '{"key":"YQ=="}', headers)
         assert connection.getresponse().status == status
+
+
+def test_write_through_a_mount_is_stamped_with_the_avatars_user(protected):
+    url, auth = protected.mount("avatar"), ("anna", PASSWORDS["avatar"])
+    with sync.Client([url], auth=auth) as client:
+        client.put("anna/stamped", "1")
+    query = {"key": b64encode(b"anna/stamped").decode(), "limit": 1}
+    request = Request(f"{url}/v3/kvd/changes", json.dumps(query).encode())
+    password = b64encode(":".join(auth).encode()).decode()
+    request.add_header("Authorization", f"Basic {password}")
+    request.add_header("Content-Type", "application/json")
+    with urlopen(request, timeout=WAIT_TIMEOUT_SECONDS) as response:
+        (change,) = json.load(response)["changes"]
+    assert change["user"] == "anna"

@@ -8,6 +8,7 @@ from kvd.store.mvcc import accounts, machine, ranges, transaction
 from kvd.store.mvcc.deletion_summary import DeletionSummary
 from kvd.store.mvcc.idle_proof import IdleProof
 from kvd.store.mvcc.records import is_deletion
+from kvd.store.mvcc.stamps import Stamps
 from kvd.store.mvcc.store import Store, WatcherRetention
 from kvd.store.mvcc.watch_hub import WatchHub
 from kvd.store.mvcc.watchers import NEVER
@@ -16,6 +17,11 @@ from tests.simulator.scenarios.mutants_helpers import expect, expect_in_ordinary
 from tests.simulator.simulated_member import Tuning
 
 MANY_SNAPSHOTS = Tuning(snapshot_count=10, catchup_entries=0, segment_bytes=1024)
+
+
+def test_simulator_finds_snapshot_that_loses_the_stamps(monkeypatch):
+    monkeypatch.setattr(Stamps, "restore", lambda *_: None)
+    expect("differ in their listings", faults=("kill",), v3=True, tuning=MANY_SNAPSHOTS)
 
 
 def test_simulator_finds_watch_that_loses_event_between_history_and_live_delivery(

@@ -200,6 +200,13 @@ def test_page_of_a_quiet_interval_ends_after_examining_100000_changes(member):
         assert identify(page.changes) == [(3, b"%d" % skip), (3, b"%d" % (skip + 1))]
 
 
+@pytest.mark.parametrize("keys_per_revision", [1, 2500])
+def test_step_examines_a_bounded_number_of_changes(member, keys_per_revision):
+    for _ in range(2500 // keys_per_revision):
+        member.put_all([b"%d" % number for number in range(keys_per_revision)])
+    assert len(list(member.page_steps(key=b"q", range_end=b"r"))) == 2
+
+
 def test_long_keys_make_the_steps_shorter(member):
     for _ in range(10):
         member.put(bytes(1 << 20))
