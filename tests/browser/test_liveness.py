@@ -78,8 +78,8 @@ def test_listing_that_is_scrolled_during_an_outage_completes(member, link, open_
     expect(entries).to_contain_text("k010value")
     with outage(link, page):
         page.locator(".node").evaluate("node => node.scrollTo(0, 1e9)")
-        expect(entries).to_contain_text("k199failed")
-        expect(entries).to_contain_text("Failed to load. Retrying")
+        expect(entries).to_contain_text("k199no response")
+        expect(entries).to_contain_text("Failed to load: no response. Retrying")
     expect(entries).to_contain_text("k199value")
     page.locator(".node").evaluate("node => node.scrollTo(0, 1e9)")
     expect(entries).to_contain_text("k209value")

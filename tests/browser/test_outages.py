@@ -21,12 +21,13 @@ HAS_BEEN_LEADERLESS = """() => {
   });
   return window.isLong;
 }"""
-# Collects every text that the Cluster screen shows from now on.
+# Collects each headline that the Cluster screen shows from now on, with its advice.
 RECORD_TEXTS = """() => {
   window.texts = new Set();
   const main = document.querySelector("main");
   const record = () => {
-    for (const it of main.querySelectorAll("h1, .advice li")) texts.add(it.textContent);
+    const shown = [...main.querySelectorAll("h1, .advice li")];
+    texts.add(shown.map((it) => it.textContent).join(" "));
   };
   const options = { subtree: true, childList: true, characterData: true };
   new MutationObserver(record).observe(main, options);
@@ -142,9 +143,9 @@ def test_recovery_and_a_pause_raise_no_false_alarm(visit, make_members):
     page.evaluate(RECORD_TEXTS)
     other.start()
     expect(headline).to_have_text(f"{leader.name} is unreachable.")
-    texts = page.evaluate("[...texts].join()")
-    assert "no leader for" not in texts
-    assert "restart the most up-to-date member" not in texts
+    for text in page.evaluate("[...texts]"):
+        assert "no leader for" not in text
+        assert "force-new-cluster" not in text or "so it has no quorum" in text
     leader.start()
     expect(headline).to_have_text("All 3 members are healthy.")
 
