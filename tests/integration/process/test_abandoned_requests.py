@@ -13,6 +13,7 @@ import time
 from contextlib import suppress
 from types import SimpleNamespace
 
+import grpc
 import pytest
 from twisted.internet.interfaces import ISystemHandle
 from zope.interface import alsoProvides
@@ -23,10 +24,18 @@ from kvd.net.abandonment import (
     is_retransmitting,
     judge_close,
 )
+from kvd.store.protobuf import messages as pb
 from kvd.testing.servers import free_ports
 from tests.support.client_port import Port
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
-from tests.support.servers import HOST, Implementation, cluster, kill_all, start_all
+from tests.support.servers import (
+    HOST,
+    Implementation,
+    call_v3,
+    cluster,
+    kill_all,
+    start_all,
+)
 from tests.unit.embedding.mounted_helpers import MountedMember, _request
 from tests.unit.replica.transport.network import TransportCluster
 
@@ -126,6 +135,31 @@ def test_paused_member_serves_only_the_writes_that_were_not_abandoned(
         assert member.fetch("/v2/keys/later", "PUT", "value=1")[0] == 201
         for key in ("reset", "timed-out", "tls-timed-out", "unix-timed-out"):
             assert member.fetch(f"/v2/keys/{key}")[0] == 404, key
+    finally:
+        kill_all(members)
+
+
+def test_paused_member_drops_the_canceled_puts_of_a_busy_grpc_connection(tmp_path):
+    (member,) = members = cluster(Implementation.KVD, tmp_path, 1)
+    try:
+        start_all(members)
+        with grpc.insecure_channel(f"{HOST}:{member.port}") as channel:
+            put = channel.unary_unary(
+                "/etcdserverpb.KV/Put", pb.PutRequest.SerializeToString
+            )
+            put(pb.PutRequest(key=b"k"))
+            os.kill(member.pid, signal.SIGSTOP)
+            until(lambda: is_stopped(member))
+            abandoned = pb.PutRequest(key=b"k", value=bytes(1000))
+            calls = [put.future(abandoned) for _ in range(200)]
+            time.sleep(2 * PROMPT_CLOSE_SECONDS)
+            for call in calls:
+                call.cancel()
+            awaited = put.future(pb.PutRequest(key=b"k"))
+            time.sleep(PROMPT_CLOSE_SECONDS)  # gRPC's threads send the cancellations.
+            os.kill(member.pid, signal.SIGCONT)
+            awaited.result(WAIT_TIMEOUT_SECONDS)
+        assert call_v3(member, "kv/range", key="aw==")["kvs"][0]["version"] == "2"
     finally:
         kill_all(members)
 
