@@ -65,9 +65,9 @@ def atomic_writer(
         # Never reuse the file, which may be a link or be readable by others.
         if disk.exists(temporary):
             disk.remove(temporary)
-    file = disk.create(temporary)
     try:
-        with closing(file):
+        # A signal can interrupt this call after the file has been created.
+        with closing(disk.create(temporary)) as file:
             buffer = _WriteBuffer(file)
             yield buffer.write
             buffer.flush()

@@ -132,7 +132,7 @@ def test_list_shows_the_other_timelines_beside_one_that_cannot_be_read(live, sto
 
 
 def test_saving_a_backup_into_a_missing_directory_reports_the_file_path(live):
-    expected = "Error: /missing/file: No such file or directory\n"
+    expected = "Error: cannot write /missing/file: no such file or directory\n"
     assert kvctl("save", "/missing/file") == (1, expected)
 
 
@@ -144,6 +144,30 @@ def test_save_replaces_only_a_regular_file(live, tmp_path):
         status, output = kvctl("save", str(tmp_path / name))
         assert (status, "not a regular file" in output) == (1, True)
     assert kvctl("save", str(tmp_path / "file"))[0] == 0
+
+
+def test_save_writes_a_descriptor_in_place(live, tmp_path):
+    with open(tmp_path / "log", "ab", buffering=0) as log:
+        os.set_inheritable(log.fileno(), True)
+        log.write(b"before")
+        assert kvctl("save", f"/dev/fd/{log.fileno()}")[0] == 0
+    before, found, saved = (tmp_path / "log").read_bytes().partition(b"before")
+    assert (before, found) == (b"", b"before")
+    (tmp_path / "saved").write_bytes(saved)
+    assert kvctl("verify", str(tmp_path / "saved"))[0] == 0
+
+
+def test_interrupted_save_leaves_no_parts_in_an_archive(live, store):
+    put = store.put
+
+    def put_and_interrupt(*arguments):
+        put(*arguments)
+        raise KeyboardInterrupt
+
+    store.objects.clear()
+    store.put = put_and_interrupt
+    assert kvctl("save", URL)[0] == 130
+    assert not any(map(store.list_objects, store.list_directories()))
 
 
 def test_empty_key_file_name_does_not_save_plaintext(live, tmp_path):
