@@ -49,6 +49,14 @@ def warn_about_unexported_keys(context: Context, cluster: Cluster, prefix: str) 
         )
 
 
+def has_v2_keys(context: Context, cluster: Cluster, prefix: str) -> bool:
+    """Return whether a v3 command's prefix is a v2 directory with keys, if known."""
+    if _other_api_version(context) != "2":
+        return False
+    is_readable = _shares_permissions(context, cluster, prefix)
+    return is_readable and _count_keys(context, cluster, prefix.rstrip("/")) > 0
+
+
 def _shares_permissions(context: Context, cluster: Cluster, key: str) -> bool:
     """
     Return whether a user who may read a key in one API may read it in the other.

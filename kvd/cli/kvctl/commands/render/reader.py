@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from twisted.internet.defer import Deferred
 
+from kvd.cli.kvctl.apis.other_api import has_v2_keys
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import ClusterError, CommandError, command_error
 from kvd.cli.kvctl.transfer.clients import ClusterClients
@@ -72,6 +73,11 @@ class Reader:
             if is_final and not self._has_read:
                 raise RejectedAtStart(error.text, error.status, error.hint) from None
             raise
+
+    def has_v2_keys(self, prefix: str) -> bool:
+        """Return whether the v2 API is known to have keys under a prefix."""
+        end = self._end
+        return end is not None and has_v2_keys(self._context, end.cluster, prefix)
 
     def _connect(self) -> ClusterEnd:
         try:

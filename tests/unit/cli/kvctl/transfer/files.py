@@ -83,7 +83,7 @@ class FileTransfers:
     def run(self, line, stdin=b"", other_api=None):
         """:param other_api: the response to the count of keys in the other API."""
         context = make_context(line, stdin=stdin)
-        if "export" in shlex.split(line):
+        if {"export", "render"} & {*shlex.split(line)}:
             context.transport.send = lambda *_: EndpointResponse(
                 "", 200, {}, json.dumps(other_api or {}).encode()
             )
