@@ -94,6 +94,11 @@ ROWS = [
     *(_row(flavor, recipe, _RECIPE_ITEMS) for recipe in _RECIPES for flavor in _PEERS),
     _row("Twisted", "service agent", _RECIPE_ITEMS),
     Row(
+        "asyncio client: typed configuration",
+        [_Workload("asyncio", "typed configuration")],
+        setup=Setup.SOURCE,
+    ),
+    Row(
         f"asyncio client: get, {Setup.SECURE.value}",
         [_Workload("asyncio", "get")],
         setup=Setup.SECURE,

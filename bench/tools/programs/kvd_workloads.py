@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from inspect import isawaitable
-from typing import Any
+from typing import Any, TypedDict
 
 import attrs
 from treq.client import HTTPClient
@@ -150,6 +150,13 @@ class Workloads:
         for number, (_, value) in enumerate(self.keys):
             await result(self.client.put(f"{self.path}/{number}", value))
         return len(await self.read_configuration())
+
+    async def typed_configuration(self) -> int:
+        """Build an object of all existing keys."""
+        names = {key.removeprefix(self.prefix).split("/")[0] for key, _ in self.keys}
+        model = TypedDict("model", dict.fromkeys(names, dict[str, bytes]))
+        config = await result(self.client.config(self.prefix, build=model))
+        return sum(map(len, config.current.values()))
 
 
 class TwistedWorkloads(Workloads):
