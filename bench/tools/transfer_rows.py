@@ -14,6 +14,11 @@ from tests.support.servers import ADVERTISED_PEER_URL, call_v3
 _TEMPLATE = f"""\
 {{% for key, value in items("{PREFIX}") %}}{{{{ value }}}}
 {{% endfor %}}"""
+# This one also measures the checks on conditions and on the operands of filters.
+_FILTERED_TEMPLATE = f"""\
+{{% for key, value in items("{PREFIX}") if value %}}\
+{{{{ (value ~ "") | trim | tojson | from_json | b64encode | b64decode }}}}
+{{% endfor %}}"""
 
 
 def _start_target(trial: Trial) -> None:
@@ -59,6 +64,10 @@ def _write_document(trial: Trial) -> None:
 
 def _write_template(trial: Trial) -> None:
     (trial.directory / "template").write_text(_TEMPLATE)
+
+
+def _write_filtered_template(trial: Trial) -> None:
+    (trial.directory / "template").write_text(_FILTERED_TEMPLATE)
 
 
 def _check_rendered(trial: Trial) -> None:
@@ -152,6 +161,15 @@ ROWS = [
         "kvctl render",
         [
             _write_template,
+            Time(f"kvctl render template output --prefix {PREFIX}"),
+            _check_rendered,
+        ],
+        setup=Setup.SOURCE,
+    ),
+    Row(
+        "kvctl render, with filters",
+        [
+            _write_filtered_template,
             Time(f"kvctl render template output --prefix {PREFIX}"),
             _check_rendered,
         ],
