@@ -64,5 +64,5 @@ def test_writes_of_a_client_are_summed_over_the_members(visit, make_members):
         re.compile(r"40\d kB")
     )
     expect(page.locator("main")).to_contain_text(
-        re.compile(r"since each member started: m1 \d.*, m2 \d")
+        re.compile(r"since each member started: m1 at \d.*, m2 at \d")
     )
