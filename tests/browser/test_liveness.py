@@ -87,17 +87,18 @@ def test_listing_that_is_scrolled_during_an_outage_completes(member, link, open_
 
 @BOTH_APIS
 def test_filter_and_search_catch_up_after_an_outage(member, link, open_page, api):
+    name = f"needle-{api}"  # A search covers both APIs.
     set_key(member, api, "/stack/hay", "")
     page = open_page(keys_link(api, "/stack/"))
     expect(page.locator(".node")).to_contain_text("hay")
-    page.get_by_placeholder("by name").fill("needle")
-    page.get_by_role("combobox").fill("needle")
+    page.get_by_placeholder("by name").fill(name)
+    page.get_by_role("combobox").fill(name)
     expect(page.locator(".node")).to_contain_text("No names contain")
     expect(page.locator(".hits")).to_contain_text("No matches")
     with outage(link, page):
-        set_key(member, api, "/stack/needle", "")
-    expect(page.locator(".entries a")).to_have_text(["needle"])
-    expect(page.locator(".hits")).to_contain_text("/stack/needle")
+        set_key(member, api, f"/stack/{name}", "")
+    expect(page.locator(".entries a")).to_have_text([name])
+    expect(page.locator(".hits")).to_contain_text(f"/stack/{name}")
 
 
 @BOTH_APIS
