@@ -10,6 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
+from kvd.base.pending import PendingRead
 from kvd.frontend.v3.calls import Encoded
 from kvd.net.admission.control import SHED, AdmissionControl
 from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation, Stage
@@ -192,6 +193,13 @@ class LongResponses:
         memory.resize(size)
         _abort_on_memory_pressure(memory, result, error)
         return result.addBoth(memory.close_and_return)
+
+    def reserve_for_read(self, size: int, read: PendingRead[Encoded]) -> None:
+        """Like :meth:`reserve_or_abort`, for a read that has no Deferred."""
+        memory = self._ledger.reserve(self._scheduler.current_flow, None)
+        memory.resize(size)
+        memory.cancel = lambda _is_shed: read.abort(RequestRejected(SHED_ERROR))
+        read.on_end = memory.close
 
     def _pair_result_with_memory[T](
         self, memory: MemoryReservation, result: T

@@ -9,6 +9,7 @@ password or recreating the user invalidates all older credentials.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping
+from functools import lru_cache
 from typing import Any, Final
 from zlib import crc32
 
@@ -18,6 +19,7 @@ from kvd.store.mvcc.intervals import FROM_KEY
 from kvd.store.mvcc.leases import Lease, LeaseOwner
 from kvd.store.mvcc.permission_cache import PermissionCache
 from kvd.store.mvcc.permissions import (
+    CheckedRequest,
     LeaseAccessChecker,
     MissingPermission,
     UserPermissions,
@@ -73,6 +75,34 @@ class V3Identity(ValueClass):
         """
         requester = pb.Requester(user=self.user, revision=self.revision)
         return pb.Request(requester=requester).SerializeToString()
+
+
+# Together, these limit the cache of decoded fields to about 1 MiB.
+_CACHED_REQUESTERS_MAX: Final = 1024
+_CACHED_REQUESTER_BYTES_MAX: Final = 256
+
+
+def decode_requester_field(field: bytes) -> V3Identity | None:
+    """
+    Reverse :meth:`V3Identity.encode_requester_field`, for the fast path of puts.
+
+    :returns: None if ``field`` is long, or is anything but exactly that encoding. The
+        caller must then decode the whole entry.
+    """
+    if len(field) > _CACHED_REQUESTER_BYTES_MAX:
+        return None
+    return _decode_short_requester_field(field)
+
+
+@lru_cache(maxsize=_CACHED_REQUESTERS_MAX)
+def _decode_short_requester_field(field: bytes) -> V3Identity | None:
+    try:
+        requester = pb.Request.FromString(field).requester
+    except pb.DecodeError:
+        return None
+    principal = V3Identity(requester.user, requester.revision)
+    is_exact = principal.encode_requester_field() == field
+    return principal if is_exact and principal.user else None
 
 
 _MEMBER_REQUESTER: Final = pb.Request(
@@ -194,7 +224,7 @@ class Accounts:
     def check_permission(
         self,
         principal: V3Identity | None,
-        request: pb.Message,
+        request: CheckedRequest,
         leases: Mapping[int, Lease],
     ) -> Rejection | None:
         """Return the error that denies a user's request, or None if it is allowed."""

@@ -9,6 +9,7 @@ from typing import Final
 
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import interval
+from kvd.store.mvcc.put_fast_path import FastPathPuts
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 from kvd.store.protobuf import messages as pb
 
@@ -117,6 +118,22 @@ def check_txn(request: pb.TxnRequest, *, operations_max: int) -> TxnSummary:
         if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
             _collect_changed_keys(branch)
     return summary
+
+
+def is_valid_put_txn(txn: FastPathPuts, operations_max: int) -> bool:
+    """
+    True if a transaction that the fast path has parsed needs no further validation.
+
+    Its parser leaves only two faults possible: a long list, and a duplicate key. For
+    those, :func:`check_txn` raises the error.
+    """
+    puts = txn.puts
+    return (
+        len(puts) <= operations_max
+        and len(txn.comparisons) <= operations_max
+        and len(txn.read_keys) <= operations_max
+        and (len(puts) == 1 or len({key for key, _, _ in puts}) == len(puts))
+    )
 
 
 def _check_txn(

@@ -166,3 +166,15 @@ def test_expired_keys_are_audited_only_by_the_member_that_proposed_the_expiry(
             port.v2.apply(index=9, time_ns=NOW_NS, body=body)
         ours.append(key)
     assert lines.take() == [line("expired", deleted=["/b"], index=4)]
+
+
+def test_denied_quorum_get_is_audited_and_an_abandoned_one_is_not(lines):
+    port = Port(audit=Audit(lines.log))
+    enable_auth(port)
+    get = "GET /v2/keys/b HTTP/1.1\r\nHost: k\r\n\r\n"
+    _, leaving = port.connect().send(get), port.connect().send(get)
+    assert len(port.member.reads) == 2
+    leaving.lose()
+    port.settle()
+    (record,) = lines.take()
+    assert (record["what"], record["result"]) == ("GET /v2/keys", "refused")

@@ -307,3 +307,21 @@ def test_long_keys_do_not_crowd_other_keys_out_of_an_audit_record(
     assert [key for part in parts for key in part["deleted"]] == keys
     assert [part.get("more", False) for part in parts] == [True, True, True, False]
     assert {part["revision"] for part in parts} == {3}
+
+
+@pytest.mark.parametrize("path", ["range", "txn"])
+def test_read_that_is_denied_after_its_read_index_is_audited(audited, path):
+    body = {"key": base64("a")}
+    if path == "txn":
+        body = {"success": [{"request_range": body}]}
+    text = json.dumps(body)
+    head = f"POST /v3/kv/{path} HTTP/1.1\r\nHost: k\r\nContent-Length: {len(text)}\r\n"
+    client = audited.port.connect().send(f"{head}\r\n{text}")
+    assert audited.port.member.reads
+    audited.apply(user_add={"name": "root", "hashedPassword": "$2a$10$hash"})
+    audited.apply(user_grant_role={"user": "root", "role": "root"})
+    audited.apply(auth_enable={})
+    audited.port.settle()
+    assert client.output.startswith(b"HTTP/1.1 400 ")
+    (record,) = audited.lines.take()
+    assert (record["what"], record["result"]) == (f"KV/{path.title()}", "refused")

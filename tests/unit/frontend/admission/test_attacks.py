@@ -6,8 +6,8 @@ import tracemalloc
 from itertools import product
 
 import pytest
-from twisted.internet.defer import Deferred
 
+from kvd.base.pending import Pending
 from kvd.net.admission.memory_ledger import STALL_SECONDS
 from kvd.net.http2 import frames
 from kvd.store.protobuf import messages as pb
@@ -402,7 +402,7 @@ def test_gateway_calls_in_progress_on_http2_count_against_the_memory_budget(
     start_member,
 ):
     member = start_member()
-    member.components.node.read_index = lambda *_: Deferred()  # Reads wait forever.
+    member.components.node.queue_read = lambda *_: Pending()  # Reads wait forever.
     client = Http2Client(member)
     for _ in range(100):
         client.fetch("POST", "/v3/kv/range", b'{"key":"YQ=="}')
@@ -413,7 +413,7 @@ def test_gateway_calls_in_progress_on_http2_count_against_the_memory_budget(
 @pytest.mark.parametrize("method", ["Range", "UserDelete"])
 def test_waiting_call_counts_all_copies_of_its_large_request(start_member, method):
     member = start_member()
-    member.components.node.read_index = lambda *_: Deferred()  # Reads wait forever.
+    member.components.node.queue_read = lambda *_: Pending()  # Reads wait forever.
     member.components.node.propose_with_listener = lambda *_: lambda: None
     text = "x" * 300 * KIB
     request = pb.AuthUserDeleteRequest(name=text)  # also a valid RangeRequest

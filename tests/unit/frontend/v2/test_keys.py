@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from kvd.errors import KvdError, RequestError, UnavailableReason
 from kvd.raft.messages import RaftRole
 from kvd.store.v2.commands import Command, Op, decode_command, encode_command
+from tests.support.garbage import classes_in_cycles
 from tests.support.stepped_node import OWN
 
 SECOND = 10**9
@@ -61,14 +63,15 @@ def test_proposed_command_includes_every_request_parameter(port):
     command = proposed_command(
         port,
         "PUT",
-        "/v2/keys/a/b/?dir=true&recursive=true&prevValue=p&prevIndex=9",
+        "/v2/keys/a/b/?recursive=true&prevValue=p&prevIndex=9",
         "value=v&ttl=10&prevExist=true",
     )
     assert command.path == "/a/b"
     assert (command.value, command.prev_value, command.prev_index) == (b"v", b"p", 9)
-    assert (command.dir, command.recursive, command.refresh) == (True, True, False)
+    assert (command.dir, command.recursive, command.refresh) == (False, True, False)
     assert command.expiration_ns == NOW_NS + 10 * SECOND
     assert proposed_command(port, "PUT", "/v2/keys/a?refresh=true&ttl=1").refresh
+    assert proposed_command(port, "PUT", "/v2/keys/a?dir=true").dir
 
 
 @pytest.mark.parametrize(
@@ -482,3 +485,34 @@ def test_write_that_is_too_large_for_the_node_returns_400(port):
     port.member.limit_request_size(1)
     response = port.request("PUT", "/v2/keys/a", "value=1")
     assert (response.status, b"request too large" in response.body) == (400, True)
+
+
+@pytest.mark.source_only("patches compiled code")
+def test_default_get_creates_no_deferred(port, monkeypatch):
+    port.request("PUT", "/v2/keys/a", "value=1")
+    monkeypatch.setattr(Deferred, "__init__", None)
+    client = send(port, "GET /v2/keys/a")
+    assert port.member.reads
+    port.member.iterate()
+    monkeypatch.undo()
+    port.settle()
+    assert client.output.startswith(b"HTTP/1.1 200 ")
+
+
+@pytest.mark.parametrize(("query", "label"), [("", "GET"), ("?quorum=true", "QGET")])
+@pytest.mark.parametrize("has_left", [False, True])
+def test_unconfirmed_get_is_counted_and_leaks_nothing(port, query, label, has_left):
+    def send_in_vain():
+        client = send(port, f"GET /v2/keys/a{query}")
+        if has_left:
+            client.lose()
+            assert not port.member.reads
+        port.member.time_out()
+        port.settle()
+        assert client.output.startswith(b"HTTP/1.1 5") != has_left
+        return client
+
+    leaked = classes_in_cycles(send_in_vain)
+    assert not {"PendingRead", "_KeysRequest", "Failure"} & leaked
+    assert port.site.counts.received[label] == 1
+    assert len(port.node.reads) == 0
