@@ -102,6 +102,15 @@ def test_invalid_request_is_rejected(harness, fields, rejection):
     assert harness.list(**fields) == rejection
 
 
+def test_error_of_a_rejected_listing_pins_no_history(harness):
+    request = pb.ListChangesRequest(key=b"a", max_revision=99)
+    # A Failure keeps its traceback in a cycle, until Python's next collection.
+    with pytest.raises(RequestRejected) as rejected:
+        next(harness.v3.reader.list_changes(request))
+    assert not harness.v3.reader.store.is_pinned
+    assert rejected.tb is not None
+
+
 def test_only_a_serializable_listing_is_served_without_a_quorum(harness):
     harness.put(b"a")
     request = pb.ListChangesRequest(key=b"a", limit=1)
