@@ -212,7 +212,10 @@ def test_syntax_error_does_not_blame_letters_comments_or_valid_tabs():
         ),
         (
             b"a: 1\n--- \nb: 2",
-            "kvd.yml:3:1: expected one YAML document; remove the line --- above",
+            (
+                "kvd.yml:3:1: expected one YAML document; split the file, or remove "
+                "the line --- above"
+            ),
         ),
         (
             b"a: 1\n\x01",
