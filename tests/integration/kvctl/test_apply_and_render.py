@@ -195,8 +195,21 @@ def alias_bomb(leaf):
         ("yaml", lambda: alias_bomb("x" * 2**20), "aliases expand"),
         ("yaml", lambda: f"a: [{'1,' * 2_000_000}]", "names and values"),
         ("toml", lambda: "".join(f"{n}{'.a' * 900}=1\n" for n in range(2000)), "parts"),
+        (
+            "toml",
+            lambda: "".join(f"[{n}{'.a' * 31}]\n" for n in range(59_000)),
+            "names",
+        ),
     ],
-    ids=["endless", "long name", "aliases", "long aliases", "nodes", "dotted keys"],
+    ids=[
+        "endless",
+        "long name",
+        "aliases",
+        "long aliases",
+        "nodes",
+        "dotted keys",
+        "tables",
+    ],
 )
 def test_expensive_document_is_rejected_in_little_memory(
     tmp_path, format, make, message
