@@ -25,9 +25,7 @@ const OBSTACLES = {
     "These keys have or had a lease, so they stand for live clients. " +
     "Restore or delete each key on its own page instead.",
   empty: "This revision changed no key that you may read.",
-  "too-large":
-    "This revision is too large for one transaction. " +
-    "Undo it in parts, or write back a prefix's earlier keys, with these commands.",
+  "too-large": "This revision is too large for one transaction. Undo it in parts:",
 };
 
 /** The first few `changes`, each with its details, and a button for more. */
@@ -61,7 +59,10 @@ function Obstacle({ revision, plan: { obstacle, changes } }) {
   const exportEarlier = `${tool} export - --prefix PREFIX --rev ${revision - 1}`;
   const commands = html`
     <${Command} text="${tool} undo ${revision} --prefix PREFIX" />
-    <${Command} text="${exportEarlier} | ${tool} import - --overwrite" />`;
+    <p>Or bring back a prefix's deleted keys:</p>
+    <${Command} text="${exportEarlier} | ${tool} import - --skip" />
+    <p>Or roll back a whole prefix, which also discards all later writes to it:</p>
+    <${Command} text="${exportEarlier} | ${tool} apply - PREFIX --prune" />`;
   return html`
     <p class="problem" role="alert">Nothing was changed. ${OBSTACLES[obstacle]}</p>
     ${obstacle === "leased" && html`<${KeyList} changes=${changes} />`}
