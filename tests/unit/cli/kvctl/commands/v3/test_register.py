@@ -72,7 +72,7 @@ def test_failure_of_dns_does_not_prevent_the_start(monkeypatch):
     def fail(*_):
         raise CommandError("cannot find the endpoints in DNS")
 
-    monkeypatch.setattr("kvd.cli.kvctl.apis.endpoints.client_urls", fail)
+    monkeypatch.setattr("kvd.cli.kvctl.connection.srv.client_urls", fail)
     words = ("--discovery-srv", "example.com", "register", KEY, "a:80", *MISSING)
     status, _, err = run_kvctl(*words)
     assert (status, "not registered: cannot find" in err) == (127, True), err
