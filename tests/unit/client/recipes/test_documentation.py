@@ -4,8 +4,10 @@ import ast
 import json
 import re
 import textwrap
+from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Literal
 
 import pytest
 from treq.client import HTTPClient
@@ -41,6 +43,8 @@ def test_documented_fragment_runs(member, run, client, fragment):
         "client": client,
         "registry": registry,
         "json": json,
+        "dataclass": dataclass,
+        "Literal": Literal,
         "HTTPClient": lambda agent: SimpleNamespace(
             get=lambda url: HTTPClient(agent).get(url, reactor=member.reactor)
         ),
