@@ -8,7 +8,7 @@ from itertools import islice
 import attrs
 
 from bench.tools.clusters import DIRECTORIES, PREFIX, Setup
-from bench.tools.shell import Run, Time, output_of, versus_etcdctl
+from bench.tools.shell import Run, Time, errors_of, output_of, versus_etcdctl
 from bench.tools.trial import Row, Step, Trial, require_equal
 
 
@@ -38,6 +38,10 @@ def _has_printed_last_value(trial: Trial) -> bool:
 
 def _has_printed(trial: Trial) -> bool:
     return output_of(trial).stat().st_size > 0
+
+
+def _has_registered(trial: Trial) -> bool:
+    return b"kvctl: registered" in errors_of(trial).read_bytes()
 
 
 def _check_json(trial: Trial) -> None:
@@ -171,6 +175,32 @@ WRITES = [
         "kvctl history",
         [_write_history, Time("kvctl history {name}", r"value-0$")],
         items=40,
+    ),
+    Row(
+        "kvctl history --prefix of a quiet prefix",
+        [
+            Run("kvctl put /{name}/quiet value"),
+            Time("kvctl history /{name}/ --prefix --since 1h", r"/quiet +value$"),
+        ],
+    ),
+    Row(
+        "kvctl undo",
+        [
+            _write_scratch_keys,
+            Run("kvctl del --prefix /{name}/ -w json", r'"revision":(?P<revision>\d+)'),
+            Time("kvctl undo {revision}", "undid revision {revision}$"),
+            Run("kvctl del --prefix /{name}/", "^{items}$"),
+        ],
+        items=1000,
+    ),
+    Row(
+        "kvctl register",
+        [
+            Time(
+                "kvctl register /{name}/web/1 127.0.0.1:80 --check true --drain 0s",
+                until=_has_registered,
+            )
+        ],
     ),
     versus_etcdctl(
         "kvctl del --prefix",

@@ -55,7 +55,7 @@ class Run:
                     env=client_environment(trial),
                     stdin=subprocess.DEVNULL,
                     stdout=stack.enter_context(output_of(trial).open("wb")),
-                    stderr=stack.enter_context(_errors_of(trial).open("wb")),
+                    stderr=stack.enter_context(errors_of(trial).open("wb")),
                 )
             )
             stack.callback(process.kill)
@@ -66,7 +66,7 @@ class Run:
                 if time.monotonic() > deadline:
                     break
         if status != self.status:
-            errors = _errors_of(trial).read_text() + output_of(trial).read_text()
+            errors = errors_of(trial).read_text() + output_of(trial).read_text()
             raise BenchFailed(f"{self.line}: exit status {status}: {errors:.1000}")
 
     def _check_output(self, trial: Trial) -> None:
@@ -74,7 +74,7 @@ class Run:
         if callable(self.prints):
             require_equal(self.line, output, self.prints(trial))
             return
-        output += _errors_of(trial).read_text()
+        output += errors_of(trial).read_text()
         pattern = self.prints.format_map(trial.fields)
         match = re.search(pattern, output, re.MULTILINE)
         if match is None:
@@ -116,7 +116,7 @@ def output_of(trial: Trial) -> Path:
     return trial.directory / "stdout"
 
 
-def _errors_of(trial: Trial) -> Path:
+def errors_of(trial: Trial) -> Path:
     return trial.directory / "stderr"
 
 
