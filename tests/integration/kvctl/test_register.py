@@ -41,6 +41,13 @@ ECHO = ("--", sys.executable, "-S", "-c", PROGRAM)
 HEALTHY = ("a:80", "--check", "true")
 # timeout(1) leaves the process group of the check, and the first sleep its parent.
 HANG = "(sleep 600 & echo $! >>pids); timeout 600 sleep 600 & echo $! $$ >>pids; wait"
+# Leaves orphans outside its process group: one in a new session, and one that has
+# dropped its environment.
+ESCAPE = (
+    "setsid -f sh -c 'echo $$ >>pids; exec sleep 600'; "
+    "(env -i timeout 600 sh -c 'echo $$ >>pids; exec sleep 600' &); "
+    "until [ $(cat pids 2>/dev/null | wc -l) -ge 2 ]; do sleep 0.01; done"
+)
 
 
 @pytest.fixture(scope="module")
@@ -222,6 +229,33 @@ def test_killed_kvctl_takes_the_program_and_the_check_with_it(
     instance = register("a:80", *words)
     pids = recorded_pids(tmp_path, 4)
     instance.process.send_signal(number)
+    until(lambda: set(states(pids)) <= {"Z"})
+
+
+@pytest.mark.parametrize("ending", ["true", "sleep 600"], ids=["passes", "hangs"])
+def test_orphans_of_a_check_are_killed_and_those_of_the_program_are_not(
+    register, tmp_path, ending
+):
+    check = f"mkdir once 2>/dev/null || exit 0; {ESCAPE}; {ending}"
+    program = "setsid -f sh -c 'echo $$; exec sleep 600'; read _"
+    instance = register(
+        "a:80", "--check", check, "--ttl", "4", "--", "sh", "-c", program
+    )
+    daemon, pids = instance.line(), recorded_pids(tmp_path, 2)
+    instance.wait_for_log("kvctl: registered")
+    assert set(states(pids)) <= {"Z"}
+    assert states([daemon]) in (["S"], ["R"], ["D"])
+    assert "Killed" not in instance.log.read_text()
+
+
+def test_killed_kvctl_takes_a_check_outside_its_process_group_with_it(
+    register, tmp_path
+):
+    sleeper = "sh -c 'echo $$ >>pids; exec sleep 600'"
+    check = f"setsid -f {sleeper}; timeout 600 {sleeper}"
+    instance = register("a:80", "--check", check, "--ttl", "1h")
+    pids = recorded_pids(tmp_path, 2)
+    instance.process.kill()
     until(lambda: set(states(pids)) <= {"Z"})
 
 
