@@ -39,7 +39,7 @@ class Watching:
     def seconds(self):
         return self.transfers.member.seconds
 
-    def run(self, script):
+    def run(self, script, flags="--prefix /a/ --prefix /b/"):
         """:param script: yields the seconds to wait. Its end sends SIGTERM."""
         resume_at = 0
 
@@ -53,8 +53,7 @@ class Watching:
                 resume_at = self.seconds() + pause
 
         self._monkeypatch.setattr(Inbox, "wait", wait)
-        line = "--api 3 render template out --prefix /a/ --prefix /b/ --watch"
-        result = self.transfers.run(line)
+        result = self.transfers.run(f"--api 3 render template out {flags} --watch")
         assert result.status == 0, result.err
         return result.err
 
@@ -190,3 +189,38 @@ def test_invalid_template_ends_the_command_at_the_start(transfers, watching):
     TEMPLATE.write_text("{{ broken")
     result = transfers.run("--api 3 render template out --prefix /a/ --watch")
     assert (result.status, watching.passes) == (1, [])
+
+
+def test_bad_instance_is_skipped_but_the_list_is_kept_if_most_turn_bad(
+    transfers, watching
+):
+    TEMPLATE.write_text("{% for it in instances('/s/') %}{{ it.address }} {% endfor %}")
+    Path("rejected").write_text("bad\n")
+    transfers.put_v3({f"/s/{n}": f"a:{n}" for n in range(1, 5)})
+    transfers.put_v3({"/s/0": "bad:1"})
+    seen = []
+
+    def script():
+        yield 2
+        seen.append(OUT.read_text())
+        Path("rejected").write_text("bad\na:1\n")  # Its name has left DNS.
+        transfers.put_v3({"/s/5": "a:5"})
+        yield 2
+        seen.append(OUT.read_text())
+        Path("rejected").write_text("bad\na:[1-4]\n")  # DNS is down.
+        transfers.put_v3({"/s/6": "a:6"})
+        yield 2
+        seen.append(OUT.read_text())
+        Path("rejected").write_text("")
+        yield 10
+        seen.append(OUT.read_text())
+
+    flags = "--prefix /s/ --check '! grep -qf rejected $1'"
+    messages = watching.run(script(), flags)
+    assert seen == [
+        "a:1 a:2 a:3 a:4 ",
+        "a:2 a:3 a:4 a:5 ",
+        "a:2 a:3 a:4 a:5 ",
+        "bad:1 a:1 a:2 a:3 a:4 a:5 a:6 ",
+    ]
+    assert messages.count("skipping /s/0") == 1
