@@ -31,10 +31,6 @@ class Member(NamedTuple):
 
     @property
     def display_name(self) -> str:
-        return self.name or self.member_id
-
-    @property
-    def name_or_address(self) -> str:
         """The member's name, or its peer address if it has not started yet."""
         addresses = (split_url(url).address for url in self.peer_urls)
         return self.name or next(addresses, self.member_id)

@@ -70,6 +70,7 @@ def test_removal_of_the_leader_and_a_new_learner_are_listed(visit, members, tmp_
     address = url.removeprefix("http://")
     expect(page.locator("h1")).to_have_text(f"{address} has never been started.")
     expect(page.locator(".advice")).to_contain_text(f"{address} was added and has")
+    assert not api(shown, "clients")["missing"]
     peers = [
         f"{it.name}={it.options['initial-advertise-peer-urls']}"
         for it in (shown, other, new)

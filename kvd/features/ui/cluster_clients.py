@@ -52,7 +52,8 @@ class ClusterClients:
             try:
                 reports.append(parse_usage_report(body or b"", name))
             except ValueError:
-                missing.append(name)
+                if record.name:  # A member that has never started has no clients.
+                    missing.append(name)
         now = self._member.now_ms
         return {
             "seconds": json.loads(own)["seconds"],

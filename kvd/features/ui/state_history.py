@@ -74,15 +74,17 @@ class LeadershipPeriod:
     is_begin_known: bool = True
 
 
-def merge_leaderships(reports: Iterable[MemberReport]) -> list[LeadershipPeriod]:
+def merge_leaderships(reports: Mapping[int, MemberReport]) -> list[LeadershipPeriod]:
     """
     Merge the leadership periods that the members recorded, ordered by term.
 
     A period lasts from the election, or else from when the first member learned of the
-    leader, until the last member lost it.
+    leader, until the leader stepped down, or else until the last member lost it.
+
+    :param reports: by member ID.
     """
     found: dict[int, LeadershipPeriod] = {}
-    for report in reports:
+    for report in reports.values():
         for period in _recorded_leaderships(report):
             other = found.get(period.term, period)
             found[period.term] = attrs.evolve(
@@ -91,6 +93,12 @@ def merge_leaderships(reports: Iterable[MemberReport]) -> list[LeadershipPeriod]
                 end=max(period.end, other.end),
                 is_begin_known=period.is_begin_known or other.is_begin_known,
             )
+    # A follower that is paused believes in its leader until it resumes.
+    for member_id, report in reports.items():
+        for span in report.spans:
+            is_own = span.view is PeerState.LEADS and span.member_id == member_id
+            if is_own and span.end is not None:
+                found[span.term] = attrs.evolve(found[span.term], end=span.end)
     ordered = [found[term] for term in sorted(found)]
     return [
         attrs.evolve(

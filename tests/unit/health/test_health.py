@@ -56,6 +56,11 @@ def cluster(size=3, *, silent=0, **last):
             "warning: etcd-3:2 has never been started.",
         ),
         (
+            cluster(5, silent=2, reachable=False, started=False),
+            {},
+            "warning: etcd-4 is unreachable.",
+        ),
+        (
             cluster(3, silent=2),
             {},
             (

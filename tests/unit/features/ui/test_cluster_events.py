@@ -13,7 +13,7 @@ NAMES = {1: "etcd-1", 2: "etcd-2", 3: "etcd-3"}
 
 def texts(*reports, notes=()):
     known = dict(enumerate(reports, 1))
-    led = merge_leaderships(reports)
+    led = merge_leaderships(known)
     found = build_cluster_events(
         names=NAMES,
         former={8: "etcd-8"},
@@ -95,7 +95,9 @@ def test_low_disk_space_and_failed_elections_are_listed_as_cluster_events():
 
 
 def test_lost_leadership_is_attributed_to_slow_fsync_or_loop_stall():
-    led = merge_leaderships([report((LEADS, 1, 6, 900, 60), (LEADS, 2, 7, 60, None))])
+    led = merge_leaderships(
+        {3: report((LEADS, 1, 6, 900, 60), (LEADS, 2, 7, 60, None))}
+    )
 
     def texts_with(*, sync_ms=3.0, loop_ms=1.0, at=60, names=NAMES):
         sample = [nan] * len(SampledMetric)

@@ -101,7 +101,7 @@ def test_election_keeps_its_time_through_a_rolling_restart():
 
 
 def test_time_of_an_election_is_unknown_to_a_member_that_started_later():
-    (found,) = merge_leaderships([report((LEADS, 1, 6, 59, None), began=60)])
+    (found,) = merge_leaderships({2: report((LEADS, 1, 6, 59, None), began=60)})
     assert not found.is_begin_known
 
 

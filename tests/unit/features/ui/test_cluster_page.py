@@ -280,7 +280,7 @@ def test_unstarted_learner_does_not_count_toward_fault_tolerance():
     cluster.result(cluster.leader.node.config_changes.propose(change))
     result = pages.get_cluster_page(1)
     assert headline(result) == "warning: p9:1 has never been started."
-    assert states(result)["p9:1"] == "unreachable"
+    assert states(result)["p9:1"] == "unstarted"
     assert result["health"]["failure_tolerance"] == 0
     assert titles(result) == [
         "p9:1 was added and has never been started",

@@ -19,7 +19,7 @@ from tests.unit.features.ui.reports import (
 
 def shown(members, reports):
     """Return each history as (state, start, end), with times in seconds ago."""
-    found = build_state_histories(members, reports, merge_leaderships(reports.values()))
+    found = build_state_histories(members, reports, merge_leaderships(reports))
     return {
         member_id: [
             (item.state.value, (NOW - item.begin) / 1000, (NOW - item.end) / 1000)
@@ -47,9 +47,14 @@ def test_restarted_member_gets_its_earlier_state_history_from_peers():
 def test_leaders_period_in_the_state_history_ends_when_the_next_leader_is_elected():
     slow = report((LEADS, 1, 6, 100, 40), (LEADS, 2, 7, 40, None))
     quick = report((LEADS, 1, 6, 100, 52), (LEADS, 2, 7, 50, None))
-    first, second = merge_leaderships([slow, quick])
+    first, second = merge_leaderships({3: slow, 4: quick})
     assert (first.member_id, first.term, first.end) == (1, 6, ago(50))
     assert (second.member_id, second.begin, second.end) == (2, ago(50), NOW)
+
+
+def test_leaders_period_ends_when_it_stepped_down_even_if_a_follower_was_paused():
+    reports = {1: report((LEADS, 1, 6, 100, 60)), 2: report((LEADS, 1, 6, 100, 20))}
+    assert ("leader", 100, 60) in shown({1: False}, reports)[1]
 
 
 def test_member_is_unreachable_only_while_no_peer_is_connected_to_it():

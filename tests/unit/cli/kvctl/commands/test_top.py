@@ -212,7 +212,7 @@ def test_unreachable_member_row_shows_the_error():
     assert lost["applied"] == lost["memory"] == "-"
 
 
-def test_unstarted_member_is_shown_by_id():
+def test_unstarted_member_is_shown_by_its_peer_address():
     (row,) = build_rows(
         [
             unreachable_observation(
@@ -220,7 +220,7 @@ def test_unstarted_member_is_shown_by_id():
             )
         ]
     )
-    assert row.cells[:2] == ("beef", "unstarted")
+    assert row.cells[:2] == ("10.0.0.1:2", "unstarted")
 
 
 def test_table_rows_are_sorted_by_member_name():

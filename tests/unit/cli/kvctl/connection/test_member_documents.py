@@ -7,11 +7,11 @@ from kvd.cli.kvctl.errors import InvalidResponse
 from kvd.health.member import Member
 
 
-def test_unstarted_member_is_displayed_by_its_member_id():
+def test_unstarted_member_is_displayed_by_its_peer_address():
     listed = {"id": "a1", "name": "", "peerURLs": ["http://p"], "clientURLs": []}
     (found,) = parse_members({"members": [listed]})
     assert found == Member("a1", peer_urls=("http://p",))
-    assert (found.has_started, found.display_name) == (False, "a1")
+    assert (found.has_started, found.display_name) == (False, "p")
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,11 @@ import { Facts, Table } from "../../widgets/table.js";
 import { milliseconds } from "./metrics.js";
 import { fixedRangeLink, MINUTE } from "./time-range.js";
 
-const STATE_CLASSES = { leader: "tag lead", unreachable: "tag gone" };
+const STATE_CLASSES = {
+  leader: "tag lead",
+  unreachable: "tag gone",
+  unstarted: "tag gone",
+};
 const EVENT_ZOOM_MS = 5 * MINUTE;
 
 // The order of the Clients screen that shows who causes each topic of findings.
