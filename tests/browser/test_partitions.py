@@ -70,6 +70,7 @@ def test_isolated_member_reports_the_partition_and_still_shows_keys(visit, lan):
         )
         until(lambda: write_through(lan, 2))
         expect(opened.page.locator(".health")).to_have_text("1 of 3 reachable")
+        expect(opened.page.locator(".plots")).to_contain_text("reachable members")
         others = opened.page.locator(".headline .other-members a")
         expect(others).to_have_text(["etcd-2", "etcd-3"])
         expect(others.first).to_have_attribute(

@@ -46,14 +46,14 @@ const DELAY = {
 
 /** The metrics that have charts. `name` is that of the member's series. */
 export const METRICS = [
-  { ...RATE, name: "requests", title: "Requests", scope: "all members" },
+  { ...RATE, name: "requests", title: "Requests", scope: "reachable members" },
   {
     ...DELAY,
     name: "request_ms",
     title: "Request latency",
     scope: "mean, slowest member",
   },
-  { ...RATE, name: "writes", title: "Writes", scope: "all members" },
+  { ...RATE, name: "writes", title: "Writes", scope: "reachable members" },
   { ...DELAY, name: "fsync_ms", title: "fsync latency", scope: "slowest member" },
   {
     ...DELAY,
