@@ -125,6 +125,19 @@ def test_search_asks_before_it_reads_more_than_100000_names(visit, member):
     expect(page.get_by_role("option", name="zebra")).to_be_visible()
 
 
+def test_tree_shows_a_key_that_follows_a_partly_loaded_directory(visit, member):
+    put_v3(member, {"next/door": "1"})
+    opened = visit(member.url, "#/v3/much/key-000500")
+    selected = opened.page.get_by_role("treeitem", selected=True)
+    expect(selected).to_contain_text("key-000500")
+    opened.page.evaluate("location.hash = '#/v3/next/door'")
+    expect(selected).to_contain_text("door")
+    expect(opened.page.get_by_role("tree")).to_have_attribute("aria-busy", "false")
+    expect(selected).to_be_in_viewport()
+    large = opened.page.get_by_role("treeitem", name="much")
+    expect(large).to_have_attribute("aria-expanded", "false")
+
+
 def test_v2_directory_reloads_only_up_to_5000_entries(visit, member):
     batches = [[f"/wide/key-{batch}-{n}" for n in range(100)] for batch in range(50)]
     with ThreadPoolExecutor(len(batches)) as writers:

@@ -6,7 +6,7 @@ import { keepCurrent, readListing, readListingUpTo } from "../../data/keys.js";
 import { useQueries } from "../../data/query.js";
 import { perUser } from "../../data/session.js";
 import { ancestorsOf, isPrefix, parentOf, topOf, viewState } from "../../lib/paths.js";
-import { useLayoutEffect, useRef, useState } from "../../lib/preact.js";
+import { useLayoutEffect, useMemo, useRef, useState } from "../../lib/preact.js";
 
 /**
  * @typedef {object} TreeRow
@@ -38,13 +38,15 @@ const topDirectory = (root) => ({ root, path: topOf(root), name: root, dir: true
 
 const isOpen = (child) => Boolean(child?.dir && openStates().get(placeId(child)));
 
+const trailOf = ({ root, path }) => [...(ancestorsOf(root, path) ?? []), path];
+
 /**
  * Flatten the open directories. The listing of `filtered` is restricted to its `match`.
  * Those above the `selected` place are loaded as far as that place.
  */
 function buildRows(queries, roots, filtered, selected) {
   const rows = [];
-  const trail = [...(ancestorsOf(selected.root, selected.path) ?? []), selected.path];
+  const trail = trailOf(selected);
   const list = (place) => {
     const directory = isSamePlace(place, filtered) ? filtered : place;
     const depth = place.root === selected.root ? trail.indexOf(place.path) : -1;
@@ -79,6 +81,19 @@ function buildRows(queries, roots, filtered, selected) {
     addRows(list(tops[0]), 0);
   }
   return rows;
+}
+
+/**
+ * Close the directories that are too long to be loaded completely, except for the
+ * `selected` place and those above it. Their next page would push it out of view.
+ */
+function closeLongDirectories(queries, rows, selected) {
+  const trail = trailOf(selected);
+  for (const { child } of rows.filter((row) => row.isOpen)) {
+    if (child.root === selected.root && trail.includes(child.path)) continue;
+    const { pages, isComplete } = readListing(queries, child);
+    if (pages.length > 1 && !isComplete) openStates().set(placeId(child), false);
+  }
 }
 
 /** Descend from the top through open directories that have no siblings. */
@@ -168,7 +183,10 @@ export function useKeyTree(roots, route, entry) {
     for (const ancestor of revealed) setOpen({ root, path: ancestor }, true);
   }, [root, path]);
 
-  const rows = buildRows(queries, roots, directory, route);
+  const currentRows = () => buildRows(queries, roots, directory, route);
+  // An effect would run after the tree has scrolled to the selected row.
+  useMemo(() => closeLongDirectories(queries, currentRows(), route), [root, path]);
+  const rows = currentRows();
   const unfolding = isTop && !directory.match && nextUnfolding(queries, rows, root);
   useLayoutEffect(() => {
     if (unfolding) setOpen(unfolding.directory, unfolding.fits);
