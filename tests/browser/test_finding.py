@@ -73,6 +73,17 @@ def test_typed_v2_filter_matches_part_of_a_name(visit, member):
     expect(page.locator(".act + *")).to_have_text(["/elsewhere/needle"])
 
 
+def test_event_filter_ignores_a_trailing_space_but_lets_one_be_typed(visit, member):
+    put_v3(member, {"spaced/my key": "1", "spaced/myself": "1"})
+    page = visit(member.url, "#/events?root=v3").page
+    field = page.get_by_placeholder("Key or prefix")
+    field.fill("spaced/my ")
+    expect(page).to_have_url(re.compile("spaced%2Fmy$"))
+    expect(page.locator(".act + *")).to_have_count(2)
+    field.press("k")
+    expect(page.locator(".act + *")).to_have_text(["spaced/my key"])
+
+
 @pytest.mark.parametrize("lease", [0xABC, -0xABC])
 def test_lease_is_found_by_its_padded_id_even_after_back(visit, member, lease):
     put_leased(member, "leased/wanted", lease)

@@ -54,10 +54,19 @@ export const showsKind = ({ kinds }, kind) => !kinds || kinds.includes(kind);
 const applyFilter = (filter) =>
   navigate(filterLink({ ...filter, at: null }), { replace: true });
 
+/** Return the prefix for typed text. Without its trailing space, it hides no match. */
+function typedPrefix(root, text) {
+  const prefix = text.trimEnd() || text;
+  return root === "v2" && !prefix.startsWith("/") ? `/${prefix}` : prefix;
+}
+
 function PathFilter({ filter }) {
   const [text, setText] = useState(filter.below);
-  useLayoutEffect(() => setText(filter.below), [filter.below]);
-  const below = filter.root === "v2" && !text.startsWith("/") ? `/${text}` : text;
+  const below = typedPrefix(filter.root, text);
+  // The field keeps its text, because a space may be followed by the rest of a name.
+  useLayoutEffect(() => {
+    if (below !== filter.below) setText(filter.below);
+  }, [filter.below]);
   const typingTimer = useTimer(
     () => applyFilter({ ...filter, below, isPartial: true }),
     TYPING_MS,
