@@ -70,6 +70,28 @@ def test_kvctl_rejects_the_endpoints_of_two_clusters(twins):
     assert run_kvctl(*endpoints, "--api", "3", "put", "k", "1").status == 0
 
 
+def test_commands_that_use_the_library_reject_two_clusters(twins):
+    both, one = ",".join(server.url for server in twins), twins[0].url
+    for flag, words in (
+        ("endpoints", f"--endpoints {both} lock l true"),
+        ("endpoints", f"--endpoints {both} export -"),
+        ("endpoints", f"--endpoints {both} register /s/web/1 127.0.0.1:1 -- true"),
+        ("endpoints", f"--endpoints {both} move --v2-to-v3 /missing"),
+        ("from", f"move --when-equal --hidden _missing --from {both} --to {one}"),
+        ("to", f"move --when-equal --hidden _missing --from {one} --to {both}"),
+    ):
+        command = [sys.executable, "-m", "kvd.cli.kvctl", "--api", "3", *words.split()]
+
+        def is_rejected(command=command, flag=flag):
+            result = subprocess.run(
+                command, capture_output=True, timeout=COMMAND_SECONDS, check=False
+            )
+            advice = f"only one cluster in --{flag}".encode()
+            return result.returncode and advice in result.stderr
+
+        until(is_rejected)
+
+
 def failure_of(*words):
     result = run_kvctl(*words)
     return result if result.status else None

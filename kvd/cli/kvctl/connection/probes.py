@@ -34,6 +34,10 @@ _COMPARED_ENDPOINTS_MAX: Final = 16
 _STRAGGLER_SECONDS: Final = 0.1
 
 
+class MixedClusters(ClusterError):
+    """One list of endpoints leads to two working clusters."""
+
+
 def find_member(
     transport: BlockingTransport,
     endpoints: Sequence[Endpoint],
@@ -97,7 +101,10 @@ def send_identity_probes(
 
 
 def reject_mixed_clusters(
-    transport: BlockingTransport, endpoints: Sequence[Endpoint], seconds: float
+    transport: BlockingTransport,
+    endpoints: Sequence[Endpoint],
+    seconds: float,
+    flag: str = "endpoints",
 ) -> None:
     """
     Fail if two endpoints lead to different clusters, and both would serve a request.
@@ -106,7 +113,8 @@ def reject_mixed_clusters(
     a member of the old cluster, which must not keep anyone from using the new one.
 
     :param seconds: the timeout for each of the two rounds of probes.
-    :raises ClusterError: naming the two endpoints.
+    :param flag: the name of the flag that supplied the endpoints.
+    :raises MixedClusters: naming the two endpoints.
     """
     found = _identify_all(transport, endpoints[:_COMPARED_ENDPOINTS_MAX], seconds)
     deadline = time.monotonic() + seconds
@@ -126,9 +134,9 @@ def reject_mixed_clusters(
             and has_quorum(other)
         ):
             urls = " and ".join(sorted((one.url, other.url)))
-            raise ClusterError(
+            raise MixedClusters(
                 f"{urls} belong to different clusters; list the members of only one "
-                "cluster in --endpoints"
+                f"cluster in --{flag}"
             )
 
 
