@@ -11,7 +11,9 @@ from kvd.cli.kvctl.commands.move.extra_access import read_guest
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.transfer.clients import ClusterClients
 from kvd.cli.kvctl.transfer.hidden_keys import NOT_SERVED, why_unlisted
-from kvd.client import RequestRejected
+from kvd.cli.kvctl.transfer.records import MARKER
+from kvd.client import KeysError, RequestRejected
+from kvd.client.v2 import Unauthorized
 from kvd.net.client_protocol import ErrorKind, error_kind
 
 
@@ -38,7 +40,11 @@ async def read_protection(
     clients: ClusterClients, *, uses_certificate: bool
 ) -> Protection:
     """Query how a cluster is protected."""
-    states = {"2": await _has_v2_auth(clients), "3": await _has_v3_auth(clients)}
+    has_v2_auth, has_v3_auth = await _has_v2_auth(clients), await _has_v3_auth(clients)
+    if has_v3_auth is None:
+        # Only v2 keys can be migrated, so only the effect on them matters.
+        has_v3_auth = not has_v2_auth and await _denies_anonymous_v2_reads(clients)
+    states = {"2": has_v2_auth, "3": has_v3_auth}
     enabled = frozenset(api for api, is_enabled in states.items() if is_enabled)
     # Every server that can list hidden keys also closes both APIs.
     closes_both = bool(enabled) and await why_unlisted(clients) != NOT_SERVED
@@ -74,7 +80,9 @@ async def require_equal_protection(
                     "guest admits anonymous clients",
                     "revoke the permissions of that role",
                 )
-    if before.uses_certificate and not (after.uses_certificate or after.enabled):
+    used = [api for api, is_used in has_keys.items() if is_used]
+    has_logins = after.enabled and all(map(after.covers, used))
+    if before.uses_certificate and not (after.uses_certificate or has_logins):
         raise _exposure(
             "the source gets a client certificate, but the target is open to all",
             "require client certificates on the target and pass --to-cert",
@@ -95,7 +103,18 @@ async def _has_v2_auth(clients: ClusterClients) -> bool:
         return rejection.status != HTTPStatus.NOT_FOUND
 
 
-async def _has_v3_auth(clients: ClusterClients) -> bool:
+async def _denies_anonymous_v2_reads(clients: ClusterClients) -> bool:
+    try:
+        await clients.send(clients.v2.with_options(anonymous=True).get, f"/_{MARKER}")
+    except KeysError as error:
+        return isinstance(error, Unauthorized)
+    except RequestRejected as rejection:
+        return rejection.status != HTTPStatus.NOT_FOUND
+    return False
+
+
+async def _has_v3_auth(clients: ClusterClients) -> bool | None:
+    """Return whether v3 authentication is enabled, or None without a JSON gateway."""
     try:
         return bool((await clients.call("auth/status")).get("enabled"))
     except RequestRejected as rejection:
@@ -105,6 +124,7 @@ async def _has_v3_auth(clients: ClusterClients) -> bool:
     try:
         await clients.call("auth/authenticate", name="", password="")
     except RequestRejected as rejection:
-        is_disabled = error_kind(rejection.message) is ErrorKind.AUTH_DISABLED
-        return not is_disabled and rejection.status != HTTPStatus.NOT_FOUND
+        if rejection.status == HTTPStatus.NOT_FOUND:
+            return None
+        return error_kind(rejection.message) is not ErrorKind.AUTH_DISABLED
     return True

@@ -148,6 +148,7 @@ def check(clusters, source, target, used):
         ("kvd 2", "etcd 2", "23"),
         ("etcd certificate", "kvd", "3"),
         ("etcd 3 certificate", "kvd certificate", "3"),
+        ("etcd certificate", "etcd 3", "2"),
     ],
 )
 def test_target_that_is_more_open_is_rejected(clusters, source, target, used):
@@ -191,4 +192,19 @@ def test_authentication_is_detected_with_or_without_credentials(clusters):
     assert read().covers("3") and read().covers("2")
     source.side.v2 = source.member.client(auth=("root", "pw"))
     source.side.v3 = source.member.v3_client(auth=("root", "pw"))
+    assert read() == protection("kvd 3")
+
+
+def test_v3_authentication_that_closes_v2_is_detected_without_the_gateway(clusters):
+    source = clusters.source
+
+    def read():
+        source.side.v3.call = lambda *_args, **_options: fail(
+            RequestRejected(404, "404 page not found")
+        )
+        return source.result_of(read_protection(source.side, uses_certificate=False))
+
+    assert not read().enabled
+    enable_v3_auth(source.member)
+    source.side.v2 = source.member.client(auth=("root", "pw"))
     assert read() == protection("kvd 3")
