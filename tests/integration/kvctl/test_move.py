@@ -248,8 +248,9 @@ def test_migration_fails_if_url_never_responds():
         check=False,
     )
     assert ended.returncode == 4
-    (line,) = ended.stderr.splitlines()
+    line, hint = ended.stderr.splitlines()
     assert f"move: --from: {url}: " in line
+    assert "a member is running" in hint
 
 
 def test_failed_login_names_the_flag_of_the_cluster_that_rejected_it(make_cluster):
@@ -290,9 +291,11 @@ def test_gateway_that_etcd_itself_rejects_gets_a_hint(newer_etcd, tmp_path, is_n
     """etcd's gateway presents the server's certificate, which is not trusted here."""
     ours, theirs = (CertificateDirectory(tmp_path / it) for it in ("ours", "theirs"))
     (server,) = etcd_cluster(tmp_path, 1, newer_etcd if is_newer else None)
-    (port,) = free_ports(1)
-    url = f"https://{HOST}:{port}"
+    url, grpc_url = (f"https://{HOST}:{port}" for port in free_ports(2))
     server.options["listen-client-urls"] = f"{server.url},{url}"
+    if is_newer:  # Its gateway connects to any one gRPC listener, even a plain one.
+        server.options["listen-client-http-urls"] = f"{server.url},{url}"
+        server.options["listen-client-urls"] = grpc_url
     server.options["client-transport-security"] = {
         "cert-file": theirs.file("server.pem"),
         "key-file": theirs.file("server.key"),
