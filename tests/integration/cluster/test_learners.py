@@ -76,7 +76,7 @@ def test_kvctl_check_does_not_count_an_unstarted_learner_toward_the_quorum(growi
     growing.add_learner("m3")
     checked = run_kvctl("--endpoints", growing.leader().url, "check")
     assert "2 of 2 voting members are healthy" in checked.out
-    assert "has never been started (" in checked.out
+    assert "was added and has never been started\n" in checked.out
 
 
 def test_read_replica_from_kvctl_serves_v3_clients_and_cannot_be_promoted(tmp_path):
