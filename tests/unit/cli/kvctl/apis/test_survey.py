@@ -57,7 +57,7 @@ def test_each_member_is_queried_at_its_own_client_url():
     assert [(item.member.display_name, item.endpoint) for item in seen] == [
         ("m1", M1),
         ("m2", M2),
-        ("a3", ""),
+        ("p3", ""),
     ]
     assert seen[2].problem == "the member has not been started yet"
 
