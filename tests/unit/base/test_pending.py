@@ -117,3 +117,9 @@ def test_exception_of_an_observer_is_logged_if_the_client_has_left(logged_failur
     pending.cancel()
     assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
+
+
+def test_error_while_canceling_a_read_is_logged(logged_failures):
+    read = PendingRead(Pending(), lambda *_: b"", lambda *_: 1 / 0, None, None)
+    read.cancel()
+    assert logged_failures.pop().type is ZeroDivisionError
