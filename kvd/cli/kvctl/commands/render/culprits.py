@@ -59,12 +59,17 @@ def find_culprits(
         else:
             middle = len(group) // 2
             groups += [group[middle:], group[:middle]]
-    for keys in services.values():
+    for keys in [*services.values()]:
         # If most of a working list fails at once, the cause is a shared one, such as
-        # DNS. The few that remain could not take the load.
-        working = listed & {*keys}
+        # DNS. The few that remain could not take the load. The first pass knows no
+        # such list, and must assume that the file has all instances.
+        working = listed & {*keys} or {*keys}
         if len(working & culprits.keys()) > max(1, len(working) // 2):
             return None
+        # An instance that passes alone is not at fault. The template may lack a comma.
+        for key in culprits.keys() & keys:
+            if not try_without(skipped.union(keys) - {key}):
+                return None
     return culprits
 
 
