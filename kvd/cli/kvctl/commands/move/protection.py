@@ -54,6 +54,7 @@ async def read_protection(
 async def require_equal_protection(
     before: Protection,
     after: Protection,
+    source: ClusterClients,
     target: ClusterClients,
     has_keys: Mapping[str, bool],
 ) -> None:
@@ -73,19 +74,30 @@ async def require_equal_protection(
             )
         # The guest of a source with v2 users is copied, and replaces the target's.
         if api == "2" and api in after.enabled - before.enabled:
-            guest = await read_guest(target)
-            if guest.read or guest.write:
-                raise _exposure(
-                    "the source's v2 keys need authentication, but the target's role "
-                    "guest admits anonymous clients",
-                    "revoke the permissions of that role",
-                )
+            await _require_empty_guest(target, "target")
+    if not before.uses_certificate or after.uses_certificate:
+        return
     used = [api for api, is_used in has_keys.items() if is_used]
-    has_logins = after.enabled and all(map(after.covers, used))
-    if before.uses_certificate and not (after.uses_certificate or has_logins):
+    if not (after.enabled and all(map(after.covers, used))):
         raise _exposure(
             "the source gets a client certificate, but the target is open to all",
             "require client certificates on the target and pass --to-cert",
+        )
+    if "2" in used and "2" in after.enabled:
+        if "2" in before.enabled:
+            await _require_empty_guest(source, "source")
+        else:
+            await _require_empty_guest(target, "target")
+
+
+async def _require_empty_guest(cluster: ClusterClients, side: str) -> None:
+    """Check the role ``guest`` that will apply to the v2 keys on the target."""
+    guest = await read_guest(cluster)
+    if guest.read or guest.write:
+        raise _exposure(
+            f"the source's v2 keys are protected, but the {side}'s role guest would "
+            "admit anonymous clients to the target",
+            "revoke the permissions of that role",
         )
 
 

@@ -134,8 +134,9 @@ def protection(words):
 
 def check(clusters, source, target, used):
     has_keys = {api: api in used for api in "23"}
-    sides = protection(source), protection(target), clusters.target.side
-    clusters.finish(clusters.start(require_equal_protection(*sides, has_keys)))
+    levels = protection(source), protection(target)
+    sides = clusters.source.side, clusters.target.side
+    clusters.finish(clusters.start(require_equal_protection(*levels, *sides, has_keys)))
 
 
 @pytest.mark.parametrize(
@@ -179,6 +180,19 @@ def test_guest_of_the_target_must_not_open_keys_that_v3_users_protected(clusters
     clusters.target.result_of(clusters.target.v2.auth.create_role("guest", ["/*"]))
     with pytest.raises(CommandError, match="guest"):
         check(clusters, "kvd 3", "etcd 2 3", "23")
+
+
+@pytest.mark.parametrize(
+    ("source", "side"),
+    [("etcd certificate", "target"), ("etcd 2 certificate", "source")],
+)
+def test_guest_must_not_open_keys_that_a_certificate_protected(clusters, source, side):
+    check(clusters, source, "etcd 2", "2")
+    cluster = getattr(clusters, side)
+    cluster.result_of(cluster.v2.auth.create_role("guest", ["/*"]))
+    check(clusters, source, "etcd 2 certificate", "2")
+    with pytest.raises(CommandError, match=f"{side}'s role guest"):
+        check(clusters, source, "etcd 2", "2")
 
 
 def test_authentication_is_detected_with_or_without_credentials(clusters):
