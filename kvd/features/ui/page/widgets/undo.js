@@ -61,7 +61,14 @@ function Obstacle({ revision, plan: { obstacle, changes } }) {
     <${Command} text="${tool} undo ${revision} --prefix PREFIX" />
     <p>Or bring back a prefix's deleted keys:</p>
     <${Command} text="${exportEarlier} | ${tool} import - --skip" />
-    <p>Or roll back a whole prefix, which also discards all later writes to it:</p>
+    <p>
+      With <code>--overwrite</code> instead, its other keys get their earlier values too,
+      which discards later writes to them.
+    </p>
+    <p>
+      Or roll back a whole prefix of up to 4,000 changes, within the size limit of a
+      request. That also discards all later writes to it:
+    </p>
     <${Command} text="${exportEarlier} | ${tool} apply - PREFIX --prune" />`;
   return html`
     <p class="problem" role="alert">Nothing was changed. ${OBSTACLES[obstacle]}</p>
