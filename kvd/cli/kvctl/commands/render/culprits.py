@@ -63,13 +63,15 @@ def find_culprits(
         # If most of a working list fails at once, the cause is a shared one, such as
         # DNS. The few that remain could not take the load. The first pass knows no
         # such list, and must assume that the file has all instances.
-        working = listed & {*keys} or {*keys}
+        working = listed & {*keys} if listed else {*keys}
         if len(working & culprits.keys()) > max(1, len(working) // 2):
             return None
-        # An instance that passes alone is not at fault. The template may lack a comma.
-        for key in culprits.keys() & keys:
-            if not try_without(skipped.union(keys) - {key}):
-                return None
+        # If no two instances pass together, but each does alone, the template is at
+        # fault. It may lack a comma.
+        if len({*keys} - culprits.keys()) < 2:
+            for key in culprits.keys() & keys:
+                if not try_without(skipped.union(keys) - {key}):
+                    return None
     return culprits
 
 
