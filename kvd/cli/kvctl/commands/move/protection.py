@@ -7,7 +7,7 @@ from http import HTTPStatus
 
 import attrs
 
-from kvd.cli.kvctl.commands.move.extra_access import read_guest
+from kvd.cli.kvctl.commands.move.extra_access import find_guest, read_guest
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.transfer.clients import ClusterClients
 from kvd.cli.kvctl.transfer.hidden_keys import NOT_SERVED, why_unlisted
@@ -84,7 +84,8 @@ async def require_equal_protection(
             "require client certificates on the target and pass --to-cert",
         )
     if "2" in used and "2" in after.enabled:
-        if "2" in before.enabled:
+        # The source's guest is copied, but an existing one never gains access.
+        if "2" in before.enabled and await find_guest(target) is None:
             await _require_empty_guest(source, "source")
         else:
             await _require_empty_guest(target, "target")

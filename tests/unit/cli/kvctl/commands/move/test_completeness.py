@@ -195,6 +195,13 @@ def test_guest_must_not_open_keys_that_a_certificate_protected(clusters, source,
         check(clusters, source, "etcd 2", "2")
 
 
+def test_empty_guest_of_the_target_suffices_because_it_never_gains_access(clusters):
+    clusters.source.result_of(clusters.source.v2.auth.create_role("guest", ["/*"]))
+    clusters.target.result_of(clusters.target.v2.auth.create_role("guest"))
+    check(clusters, "etcd 2 certificate", "etcd 2", "2")
+    assert not clusters.messages
+
+
 def test_authentication_is_detected_with_or_without_credentials(clusters):
     source = clusters.source
 
