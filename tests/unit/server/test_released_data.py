@@ -39,6 +39,7 @@ def test_stopped_member_keeps_neither_its_store_nor_its_log(monkeypatch, api):
 
 def traced_bytes():
     """Return the allocated memory, except for the simulated disk."""
-    disk = tracemalloc.Filter(inclusive=False, filename_pattern="*/kvd/testing/*")
+    # Compiled code has no frames, so the rest of kvd.testing counts as its allocator.
+    disk = tracemalloc.Filter(inclusive=False, filename_pattern="*/testing/files.py")
     snapshot = tracemalloc.take_snapshot().filter_traces([disk])
     return sum(trace.size for trace in snapshot.traces)
