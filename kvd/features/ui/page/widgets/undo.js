@@ -62,8 +62,8 @@ function Obstacle({ revision, plan: { obstacle, changes } }) {
     <p>Or bring back a prefix's deleted keys:</p>
     <${Command} text="${exportEarlier} | ${tool} import - --skip" />
     <p>
-      With <code>--overwrite</code> instead, its other keys get their earlier values too,
-      which discards later writes to them.
+      With <code>--overwrite</code> instead, its other keys get their earlier values
+      too, which discards later writes to them.
     </p>
     <p>
       Or roll back a whole prefix of up to 4,000 changes, within the size limit of a
