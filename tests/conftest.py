@@ -29,10 +29,13 @@ settings.register_profile(
 )
 settings.load_profile("no-deadline")
 
-# A background "make test &" ignores SIGINT. Subprocesses would inherit that, and tests
-# could not stop them with it.
+# A background "make test &" ignores SIGINT and SIGQUIT, and nohup ignores SIGHUP.
+# Subprocesses would inherit that, and tests could not stop them with these signals.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+for number in (signal.SIGQUIT, signal.SIGHUP):
+    if signal.getsignal(number) is signal.SIG_IGN:
+        signal.signal(number, lambda *_: None)  # A handler is not inherited.
 
 # The Makefile sets TEST_BUILD to "compiled" when it tests the native build.
 if (os.environ.get("TEST_BUILD") == "compiled") != is_compiled():
