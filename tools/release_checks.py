@@ -172,7 +172,7 @@ CHECKS = (
         (
             *INTEGRATION_HELPERS,
             *("tests/integration/kvctl/test_move.py", "kvd/cli/kvctl/commands/move/*"),
-            "kvd/cli/kvctl/transfer/*",
+            *("kvd/cli/kvctl/transfer/*", "tests/unit/cli/kvctl/conftest.py"),
         ),
     ),
     Check(
