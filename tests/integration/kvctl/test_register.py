@@ -29,12 +29,14 @@ from tests.unit.cli.kvctl.conftest import run_kvctl
 
 # Prints the name of each signal, and exits with 7 when its input ends.
 PROGRAM = """
-import os, signal
+import os, select, signal
 for name in "TERM INT QUIT HUP USR1 USR2".split():
     line = f"{name}\\n".encode()
     signal.signal(getattr(signal, f"SIG{name}"), lambda *_, it=line: os.write(1, it))
 print("started", flush=True)
-os.read(0, 1)
+# Python would not handle a signal that came just before a blocking read.
+while not select.select([0], [], [], 0.01)[0]:
+    pass
 os._exit(7)
 """
 ECHO = ("--", sys.executable, "-S", "-c", PROGRAM)

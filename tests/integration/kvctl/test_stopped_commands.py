@@ -20,16 +20,20 @@ pytestmark = pytest.mark.slow
 
 KVCTL = [sys.executable, "-m", "kvd.cli.kvctl"]
 CLEANUP = """
-import sys
+import select, sys
 from kvd.cli.kvctl import signals
 signals.CLEANUP_SECONDS = int(sys.argv[1])
+def wait_for_input():
+    # Python would not handle a signal that came just before a blocking read.
+    while not select.select([0], [], [], 0.01)[0]:
+        pass
 with signals.clean_termination():
     try:
         print("working", flush=True)
-        input()
+        wait_for_input()
     except KeyboardInterrupt:
         print("cleaning", flush=True)
-        input()
+        wait_for_input()
     print("done", flush=True)
 """
 # The real command, which gets a signal once it has written a file but not its name.
