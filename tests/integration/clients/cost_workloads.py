@@ -50,6 +50,7 @@ async def keys(caller):
     await client.txn(then=[v3.Get(PATH)])
     async for _ in client.scan(v3.prefix(PATH)):
         pass
+    await client.history(PATH, limit=1)
     await client.delete(caller.own_key)
 
 

@@ -135,10 +135,10 @@ WRITES = {
 EXEMPT = {
     "writes nothing": """
         Barrier.is_blocked Barrier.wait Client.config Client.contenders Client.get
-        Client.members Client.range Client.scan Client.sync Client.watch Config.changes
-        Counter.value Election.leader Election.observe Instances.changes Queue.failed
-        Queue.items Queue.size Registration.wait_registered ServiceRegistry.instances
-        Stream.next Topic.subscribe _Losable.wait_lost
+        Client.history Client.members Client.range Client.scan Client.sync Client.watch
+        Config.changes Counter.value Election.leader Election.observe Instances.changes
+        Queue.failed Queue.items Queue.size Registration.wait_registered
+        ServiceRegistry.instances Stream.next Topic.subscribe _Losable.wait_lost
     """,
     "only creates a recipe": """
         Client.barrier Client.counter Client.double_barrier Client.election Client.queue

@@ -154,7 +154,7 @@ def test_top_shows_every_member(three):
 def test_top_lists_kvctl_itself_as_a_client_of_every_member(three):
     out = run_ok(three, "top", "--once", "--interval", "100ms").out
     rows = [line.split() for line in out.splitlines() if line.startswith("address ")]
-    assert {row[2] for row in rows} == {"m1", "m2", "m3"}
+    assert [row[2] for row in rows] == ["m1,m2,m3"]
 
 
 def test_top_works_against_etcd_with_the_metrics_that_etcd_provides(etcd):

@@ -214,6 +214,9 @@ class Operations:
 
     async def configuration(self, path):
         await resolve(self._client.put(f"{path}/size", "invalid"))
+        with suppress(recipes.InvalidSettings):
+            await self._flavor.block(self._client.config(path, decode=int), nothing)
+        await resolve(self._client.put(f"{path}/size", "1"))
         await self._flavor.block(self._client.config(path, decode=int), nothing)
         owner = Owner()
         opening = self._client.config(path, decode=owner.decode)
