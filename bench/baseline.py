@@ -1,7 +1,5 @@
 """Stores the baseline of instructions per request, and detects regressions."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Draws the chart that compares kvd's throughput and failover with etcd's."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from statistics import median
 

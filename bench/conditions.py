@@ -2,8 +2,6 @@
 Describes the conditions of a benchmark: the kvd build and other load on the machine.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

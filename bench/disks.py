@@ -4,8 +4,6 @@ Provides the file system that most users have: ext4 with a journal.
 A file system without a journal hides the cost of extending or first writing to a file.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

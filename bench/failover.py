@@ -6,8 +6,6 @@ have completed, and never retries. A client that waited for each put would measu
 own timeout instead, whenever a put is lost with the leader.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Sequence

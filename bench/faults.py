@@ -5,8 +5,6 @@ Each of the ``FAULTS`` is a context manager that prepares a cluster before it st
 yields another one, which takes a member and keeps it faulty during the block.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -6,8 +6,6 @@ each row of :mod:`bench.growth_rows`, so that changes in the machine's speed aff
 about equally.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@ The rows of the growth benchmark, as one scenario on a store of N keys.
 Every operation checks its responses, so that a row cannot measure an error.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from base64 import b64encode

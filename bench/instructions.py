@@ -11,8 +11,6 @@ these counts barely depend on other load on the machine. Counting starts after a
 warm-up, so startup is excluded.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

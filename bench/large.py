@@ -6,8 +6,6 @@ while another process puts one key every 20 ms to measure latency. ``--sizing`` 
 the memory, disk space and time that a member needs for a store of a given size.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import re
 import time

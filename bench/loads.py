@@ -2,8 +2,6 @@
 Load generators for the v2 API: wrk, and small clients for bulk loads and watchers.
 """
 
-from __future__ import annotations
-
 import os
 import selectors
 import socket

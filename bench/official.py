@@ -17,8 +17,6 @@ order. The tables show medians over the rounds, and a ratio is the median of the
 ratios. CPU time is that of all members together, without the tool's.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@ Write the chart and the tables of the performance page.
 The input is the ``--json`` output of ``run`` and ``tools`` in ``bench/published``.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 

@@ -1,7 +1,5 @@
 """Turns the results in ``bench/published`` into tables for the documentation."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

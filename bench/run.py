@@ -18,8 +18,6 @@ the machine, so they are written only to the JSON file.
 The lines above the table name the machine's load, the file system and the build.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -5,8 +5,6 @@ The client is not root, and its certificate identifies it. h2load can neither pr
 certificate nor see a gRPC error, so this module has its own minimal gRPC client.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

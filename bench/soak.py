@@ -12,8 +12,6 @@ first violation by kvd ends the run with exit status 1, and prints the details a
 directory with the members' logs and data. ``soak_checker.py`` defines the violations.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import ctypes

@@ -1,7 +1,5 @@
 """The soak test's checker for key states, range results and watch events."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ Objects of several kinds are written with compare-and-swap transactions, listed 
 and watched, while leases are kept alive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

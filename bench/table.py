@@ -1,7 +1,5 @@
 """Parses wrk's output, and formats paired benchmark rounds as a table of ratios."""
 
-from __future__ import annotations
-
 import re
 import statistics
 from collections.abc import Sequence

@@ -2,8 +2,6 @@
 Load generators for the v3 API: h2load, and gRPC clients for bulk loads and watchers.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A Sphinx extension that generates kvctl's command reference from its help."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from typing import TYPE_CHECKING

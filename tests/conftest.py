@@ -1,7 +1,5 @@
 """Shared pytest setup, including failing any test that logs an unexpected failure."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -11,7 +11,7 @@ Finally, the script writes the environment's path and interpreter to the file ``
 which ``make`` checks to decide whether to run it again.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 -- runs on an older Python
 
 import fcntl
 import json

@@ -6,8 +6,6 @@ of the repository. The exit status is 0 however many mutants survive, because mo
 them are harmless (see ``docs/design/test-suites.rst``).
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -10,8 +10,6 @@ Eight checks have all of kvd among their inputs. The others run once for each ve
 and again after a change to the packages that they are about.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

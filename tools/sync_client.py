@@ -6,8 +6,6 @@ without ``async`` and ``await``, as a plain definition that readers and tools ca
 The methods in ``SEPARATE`` and everything outside of methods are left as they are.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

@@ -4,8 +4,6 @@ The rows of the kvctl commands for users, roles, members and diagnostics.
 etcdctl prepares and checks each operation, on both kvd and etcd.
 """
 
-from __future__ import annotations
-
 from bench.tools.clusters import Setup
 from bench.tools.shell import Run, Time, versus_etcdctl
 from bench.tools.trial import Row, Step, Trial

@@ -1,7 +1,5 @@
 """The rows of the Python clients and their recipes."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

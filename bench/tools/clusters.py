@@ -1,7 +1,5 @@
 """Starts the clusters that the rows share, and fills them with keys."""
 
-from __future__ import annotations
-
 import json
 import random
 import sys

@@ -4,8 +4,6 @@ The rows of the JSON gateway, a mounted member and the proxy.
 The client is the same for kvd and etcd, so its CPU time does not count.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from contextlib import closing

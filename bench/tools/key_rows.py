@@ -1,7 +1,5 @@
 """The rows of the kvctl commands that read and write v3 keys."""
 
-from __future__ import annotations
-
 import json
 from itertools import islice
 

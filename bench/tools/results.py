@@ -1,7 +1,5 @@
 """The measurements of the rows, and their table."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from statistics import median
 

@@ -1,7 +1,5 @@
 """Runs rows on clusters of kvd and etcd, in alternating rounds."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

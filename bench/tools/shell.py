@@ -1,7 +1,5 @@
 """The steps that run a command of kvd or etcd, and check its output."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

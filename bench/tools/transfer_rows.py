@@ -1,7 +1,5 @@
 """The rows of the commands that copy many keys: backups, imports and migrations."""
 
-from __future__ import annotations
-
 import base64
 import json
 from itertools import islice

@@ -1,7 +1,5 @@
 """Defines a row of the benchmark, and one run of its steps."""
 
-from __future__ import annotations
-
 import resource
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence

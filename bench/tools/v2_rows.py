@@ -1,7 +1,5 @@
 """The rows of the kvctl commands for the v2 API."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from bench.tools.admin_rows import ADD_ROLE, ADD_USER, LACKS_NAME, command_row

@@ -9,8 +9,6 @@ After a failure or a power loss, the path has its complete old or new content. T
 and snapshots use the same steps, but spread them over several jobs of the disk thread.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Iterator

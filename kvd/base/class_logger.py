@@ -1,7 +1,5 @@
 """A logger for class attributes that does not keep the class's instances alive."""
 
-from __future__ import annotations
-
 from twisted.logger import Logger
 
 

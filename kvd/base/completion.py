@@ -1,7 +1,5 @@
 """Waits for the completion of Deferreds."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Iterable
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Flushes files to stable storage with the strongest call that the system offers."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

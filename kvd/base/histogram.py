@@ -1,7 +1,5 @@
 """Histograms and peak trackers that are cheap enough to update on every request."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from math import inf
 

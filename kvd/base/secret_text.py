@@ -6,8 +6,6 @@ line ending, or the space of ``echo secret > file`` on Windows. Nobody can type 
 and no message may print a secret to reveal them.
 """
 
-from __future__ import annotations
-
 from json import detect_encoding
 from typing import BinaryIO, Final
 

@@ -1,7 +1,5 @@
 """Timers. Periodic ones are aligned, so that an idle process wakes up less often."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

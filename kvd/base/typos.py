@@ -1,7 +1,5 @@
 """Recognizes a name that is a misspelling of another."""
 
-from __future__ import annotations
-
 
 def is_within_one_typo(name: str, intended: str) -> bool:
     """

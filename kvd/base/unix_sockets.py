@@ -1,7 +1,5 @@
 """Helpers for Unix socket listeners: URL paths and stale socket files."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

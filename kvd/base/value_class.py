@@ -1,7 +1,5 @@
 """A base class for immutable value types in performance-critical code."""
 
-from __future__ import annotations
-
 from typing import ClassVar, Self
 
 

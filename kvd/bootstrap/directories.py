@@ -1,7 +1,5 @@
 """Derives a member's data and WAL directories from its configuration."""
 
-from __future__ import annotations
-
 import os
 
 from kvd.config import Config

@@ -1,7 +1,5 @@
 """Validates the options that a member needs to bootstrap or join a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 

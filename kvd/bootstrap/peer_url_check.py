@@ -1,7 +1,5 @@
 """Checks the advertised peer URLs against ``initial-cluster``, resolving host names."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

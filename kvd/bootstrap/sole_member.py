@@ -6,8 +6,6 @@ no peer that it could query, but running peers keep dialing it, so it listens fo
 first. ``docs/design/membership.rst`` explains the rule and its limits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import ceil
 from typing import Final

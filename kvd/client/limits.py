@@ -1,7 +1,5 @@
 """The client's timeouts and its limits on connections and response sizes."""
 
-from __future__ import annotations
-
 import attrs
 
 from kvd.client.validation import checked

@@ -1,7 +1,5 @@
 """Retries requests that get no response, and logs while the cluster is unreachable."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Final, cast

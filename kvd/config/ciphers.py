@@ -1,7 +1,5 @@
 """The Go cipher suite names that the ``cipher-suites`` option accepts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Parsers for the values of the discovery options."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from typing import Any, Final

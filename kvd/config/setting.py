@@ -1,7 +1,5 @@
 """The value that an operator has given for an option, and errors that quote it."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Mapping

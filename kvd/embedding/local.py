@@ -1,7 +1,5 @@
 """Creates v2 and v3 clients for a member in the same process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A Twisted client endpoint with the TLS settings of kvd's clients."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import wrapClientTLS

@@ -1,7 +1,5 @@
 """The port of ``listen-metrics-urls``: metrics and health checks only."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

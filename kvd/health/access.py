@@ -1,7 +1,5 @@
 """Checks that authentication protects the keys, and that it locks out no API."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks that the continuous backup at ``backup-url`` can be restored."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Decides which of the advertised client URLs can identify a member."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from kvd.health.member import Member

@@ -1,7 +1,5 @@
 """Sums what each client uses over the members, for ``kvctl top`` and the web UI."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from typing import Final

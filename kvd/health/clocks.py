@@ -1,7 +1,5 @@
 """Detects clock skew between members from the ``Date`` headers of their responses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from email.utils import parsedate_to_datetime
 from itertools import combinations

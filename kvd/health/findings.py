@@ -1,7 +1,5 @@
 """The result of a cluster health check: its severity, a message and advice."""
 
-from __future__ import annotations
-
 from enum import Enum
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Formats numbers, sizes and lists for health summaries and cluster events."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from rich.filesize import decimal

@@ -1,7 +1,5 @@
 """Finds members that ignore each other, because they have committed other entries."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final

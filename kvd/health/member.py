@@ -3,8 +3,6 @@ An entry in the cluster's member list. It avoids importing attrs, so that kvctl 
 quickly.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvd.base.gocompat.url_parts import split_url

@@ -1,7 +1,5 @@
 """Finds a leader that has the ``avoid-leadership`` option."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from kvd.health.findings import Finding, warning

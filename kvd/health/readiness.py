@@ -1,7 +1,5 @@
 """Reports the members that fail a check of ``/readyz``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -6,8 +6,6 @@ web UI have no history, so each member reports how much those counters have rise
 recently. The periods and thresholds are those of the shipped alerts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -6,8 +6,6 @@ is issued. Automatic issuers renew after a half to four fifths of the lifetime, 
 certificate is reported only once that renewal is overdue.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 

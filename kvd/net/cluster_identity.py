@@ -11,8 +11,6 @@ The Python clients and kvctl send the same probes, and share the verdict. This m
 sans-IO and imports little, because kvctl must start quickly.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple, Protocol

@@ -5,8 +5,6 @@ This module is sans-IO and imports only the standard library, because kvctl must
 quickly.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """TCP keepalive, which detects a peer that vanished without closing its connection."""
 
-from __future__ import annotations
-
 import socket
 
 

@@ -13,8 +13,6 @@ this module decides what a block is:
 This module imports no TLS library, so that kvctl starts quickly.
 """
 
-from __future__ import annotations
-
 import binascii
 import re
 from collections.abc import Iterator

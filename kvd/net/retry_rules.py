@@ -4,8 +4,6 @@ When a client may send a request again. The library and kvctl share these rules.
 This module is sans-IO and imports nothing slow, because kvctl must start quickly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Final

@@ -34,8 +34,6 @@ A message is a header and a body (``docs/design/peer-protocol.rst``)::
 The decoders raise :class:`PeerError`, and no other exception, for malformed input.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from functools import partial

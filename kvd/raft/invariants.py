@@ -6,8 +6,6 @@ error message is formatted only on failure. ``log``, ``progress`` and ``state`` 
 checks of their own updates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvd.errors import InvariantViolated

@@ -1,7 +1,5 @@
 """Quorum calculations for votes, match indexes and heartbeat rounds."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import Enum
 

@@ -9,8 +9,6 @@ Most rows are fractions of the *margin*, which is the reserve, but at most 64 Mi
 larger reserve therefore stops new data earlier, but does not stop deletions earlier.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _MARGIN_BYTES_MAX: Final = 64 << 20

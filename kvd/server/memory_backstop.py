@@ -6,8 +6,6 @@ writers replace those values, the response alone keeps them alive. The buffers o
 connection are not charged either, and a hostile client can fill all of them at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import inf

@@ -1,7 +1,5 @@
 """Warns if a member's configured peer URLs differ from the cluster's record."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Final
 

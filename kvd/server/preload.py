@@ -6,8 +6,6 @@ the next release. After ``twistd --uid``, it could also lack the permission. See
 "Imports" in ``docs/design/architecture.rst``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module

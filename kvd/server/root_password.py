@@ -1,7 +1,5 @@
 """Keeps v3 authentication enabled on a member that has a ``root-password-file``."""
 
-from __future__ import annotations
-
 import unicodedata
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """The interface that each state machine implements to have Raft entries applied."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from enum import Enum
 from typing import Final, NamedTuple, Protocol, TypeGuard, cast

@@ -1,7 +1,5 @@
 """A mixin that provides members to trial and unittest test cases."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from kvd.testing.memory.cluster import InMemoryCluster, InMemoryMember

@@ -1,7 +1,5 @@
 """Simulated time: one global event queue, and a separate clock for each member."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from typing import Any, ClassVar, Final

@@ -1,7 +1,5 @@
 """An in-memory disk that simulates power loss, torn writes and failed fsyncs."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterator
 from contextlib import suppress

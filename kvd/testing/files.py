@@ -1,7 +1,5 @@
 """The files and directories of a simulated disk, with their durable state."""
 
-from __future__ import annotations
-
 import attrs
 
 

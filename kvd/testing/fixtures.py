@@ -4,8 +4,6 @@ pytest fixtures that provide kvd members. Enable them in ``conftest.py``::
     pytest_plugins = ["kvd.testing.fixtures"]
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

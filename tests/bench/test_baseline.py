@@ -1,7 +1,5 @@
 """Tests for comparing instruction counts with the baseline."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.baseline import Baseline, Comparison

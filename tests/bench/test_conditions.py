@@ -1,7 +1,5 @@
 """Tests for the benchmark's description of the machine and the kvd build."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

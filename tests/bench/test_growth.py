@@ -1,7 +1,5 @@
 """The growth benchmark runs on both servers, and measures only correct responses."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Parsing and tabulating the results of etcd's ``benchmark`` tool."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.official import ETCD, Sample, Workload, read_summaries, table

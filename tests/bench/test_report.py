@@ -1,7 +1,5 @@
 """The performance page and its chart show the published results."""
 
-from __future__ import annotations
-
 import html
 import shutil
 

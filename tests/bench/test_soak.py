@@ -1,7 +1,5 @@
 """Tests the soak test's check for memory leaks."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.soak import check_memory

@@ -1,7 +1,5 @@
 """Tests that the soak checker detects violations and accepts legal histories."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.soak_checker import (

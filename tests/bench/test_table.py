@@ -1,7 +1,5 @@
 """Tests for parsing wrk's output and for the benchmark's table of ratios."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.table import (

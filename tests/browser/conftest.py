@@ -6,8 +6,6 @@ browser profile. After each test, every page is checked for unexpected requests 
 console errors; see :class:`tests.browser.visit.Visit`.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import closing

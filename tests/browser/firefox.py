@@ -6,8 +6,6 @@ message is its length, a colon, and JSON: ``[0, ID, command, parameters]`` for a
 request, and ``[1, ID, error, result]`` for its response.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """A network link between the browser and a member, which can be slow or broken."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Shrinks screenshots to a small palette, so that they can be committed."""
 
-from __future__ import annotations
-
 import zlib
 from base64 import b64decode, b64encode
 from struct import pack

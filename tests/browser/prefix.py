@@ -1,7 +1,5 @@
 """A test reverse proxy that serves a member under a path prefix."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from threading import Thread

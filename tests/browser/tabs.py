@@ -1,7 +1,5 @@
 """One interface to a tab of Chromium or Firefox, for the tests that run in both."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 
 from tests.browser.firefox import Marionette, WebDriverError

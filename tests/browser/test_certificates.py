@@ -1,7 +1,5 @@
 """Browser tests for the web UI over TLS, with HTTP/2 and client certificates."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Browser tests for the Clients screen."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from http.client import HTTPConnection

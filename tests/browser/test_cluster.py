@@ -1,7 +1,5 @@
 """Browser tests for the Cluster screen."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The Cluster screen stays true while members restart, leave and join."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Browser tests that the editor shows and saves exactly the intended bytes."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,7 +1,5 @@
 """Browser tests for the Events screen, with live and recorded changes."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The Keys screen states exactly what a key is, when it expires and what is deleted."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Searches and filters find what exists, and Back returns to the same view."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Browser tests that hostile key names and values can neither run code nor hide."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Browser tests with a huge directory and a high event rate."""
 
-from __future__ import annotations
-
 import re
 import socket
 import time

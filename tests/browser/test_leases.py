@@ -1,7 +1,5 @@
 """Browser tests for a cluster without the v2 API, and for the Leases screen."""
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64encode

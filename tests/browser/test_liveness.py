@@ -1,7 +1,5 @@
 """Browser tests that each screen becomes current by itself, or says why it is not."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import closing, contextmanager

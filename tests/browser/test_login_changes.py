@@ -1,7 +1,5 @@
 """What an open tab keeps and forgets when its login changes outside the page."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.sync_api import expect
 

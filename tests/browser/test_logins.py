@@ -5,8 +5,6 @@ The foreign pages differ from the member only by their port, so that the browser
 them as the same site: it sends its cookies, and shares its cache.
 """
 
-from __future__ import annotations
-
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 

@@ -1,7 +1,5 @@
 """The search and the layout of the built manual, in a real browser."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

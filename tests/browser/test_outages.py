@@ -1,7 +1,5 @@
 """Browser tests for the web UI while members are down, frozen or out of disk space."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

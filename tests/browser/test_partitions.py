@@ -1,7 +1,5 @@
 """The web UI of a member whose network cable is pulled, in network namespaces."""
 
-from __future__ import annotations
-
 import ctypes
 import json
 import re

@@ -1,7 +1,5 @@
 """Browser tests for the web UI behind a path prefix."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.sync_api import expect
 

@@ -1,7 +1,5 @@
 """A screen is as current as it says, and says why it falls back or retries."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

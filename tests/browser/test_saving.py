@@ -1,7 +1,5 @@
 """Browser tests for what the editor says about slow, lost and conflicting writes."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -5,8 +5,6 @@ Takes the web UI screenshot for the README and ``docs/operations/web-ui.rst``.
 and loses its leader. Otherwise, the test only checks that a screenshot can be taken.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """Browser tests for navigation, shortcuts, accessibility and narrow screens."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.sync_api import expect
 

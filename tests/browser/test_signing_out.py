@@ -5,8 +5,6 @@ These tests also run in Firefox, whose events for leaving a page and for the Bac
 differ from Chromium's.
 """
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Browser tests for long lists and histories, and for responses that arrive late."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.sync_api import expect
 

@@ -1,7 +1,5 @@
 """Whatever exists can be found and told apart, and Events shows what is new."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """An edit changes no byte that the user did not touch, in a value or in a name."""
 
-from __future__ import annotations
-
 import random
 import re
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """A browser page that records the requests and errors that every test must check."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

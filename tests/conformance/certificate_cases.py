@@ -4,8 +4,6 @@ Certificate chains for comparing kvd's TLS verification with etcd's.
 Each case has its own CAs, so one ``trusted-ca-file`` can hold those of all cases.
 """
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta

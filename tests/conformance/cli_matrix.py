@@ -4,8 +4,6 @@ Runs the same command with etcdctl and kvctl, against both etcd and kvd.
 Each tool has its own servers, so both see the same indexes. kvctl runs in-process.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -5,8 +5,6 @@ Fixtures that run kvd next to a real etcd 3.4 for the conformance tables.
 allowed then, which tests the comparison itself.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

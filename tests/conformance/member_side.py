@@ -6,8 +6,6 @@ In responses, IDs are replaced with the same placeholders. Member lists are sort
 their text, because the servers order them by ID.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

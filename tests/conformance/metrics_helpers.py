@@ -1,7 +1,5 @@
 """Scrapes and parses a server's Prometheus metrics."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from http.client import HTTPConnection

@@ -4,8 +4,6 @@ An HTTP server that sends invalid v2 responses, to test clients' error handling.
 The first path segment selects the misbehavior. The rest is the client's request.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

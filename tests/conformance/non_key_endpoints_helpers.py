@@ -1,7 +1,5 @@
 """Request sequences that exercise the v2 store's statistics counters."""
 
-from __future__ import annotations
-
 from tests.conformance.rows import row
 
 # Every row also compares the store's counters. These rows cover unusual counters.

@@ -1,7 +1,5 @@
 """Normalizes times, IDs and lengths in HTTP responses, so that they can be compared."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import NamedTuple, cast

@@ -1,7 +1,5 @@
 """Runs the command-line clients ``etcdctl`` and ``kvctl``."""
 
-from __future__ import annotations
-
 import ast
 import io
 import os

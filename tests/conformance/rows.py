@@ -19,8 +19,6 @@ name::
                                Authorization header, with dots for spaces
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Sequence

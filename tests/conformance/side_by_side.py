@@ -7,8 +7,6 @@ Only times, Raft positions and unsorted listings need normalizing
 (:mod:`tests.conformance.normalization`).
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import time

@@ -1,7 +1,5 @@
 """Compares v2 users, roles, enabling auth and permission checks with etcd."""
 
-from __future__ import annotations
-
 import json
 import os
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """Compares the user, role and auth commands of etcdctl and kvctl on both servers."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

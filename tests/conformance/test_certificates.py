@@ -5,8 +5,6 @@ Clients are compared on real members. Servers are compared with etcdctl: kvctl, 
 Python client and a member's outbound peer connections must trust the same ones.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import socket

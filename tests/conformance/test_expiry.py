@@ -1,7 +1,5 @@
 """Compares v2 TTLs with etcd: their display, expiry and expiry events."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.rows import names, row

@@ -1,7 +1,5 @@
 """Compares the v3 JSON gateway's statuses, headers and bodies with a real etcd."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

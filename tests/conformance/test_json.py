@@ -2,8 +2,6 @@
 Compares v2 JSON bodies with etcd byte for byte: escaping, order and omitted fields.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.rows import names, row

@@ -1,7 +1,5 @@
 """Checks that etcdctl and kvctl print the same output against both etcd and kvd."""
 
-from __future__ import annotations
-
 import base64
 import json
 from http.client import HTTPConnection

@@ -1,7 +1,5 @@
 """Compares v2 membership changes and their errors with etcd."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

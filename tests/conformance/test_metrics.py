@@ -1,7 +1,5 @@
 """Compares ``/metrics`` with etcd: names, types, labels, buckets and increments."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

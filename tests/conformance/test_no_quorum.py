@@ -1,7 +1,5 @@
 """Compares three-member clusters with etcd, including after the loss of quorum."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import hashlib
 import json

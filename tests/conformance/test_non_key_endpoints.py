@@ -1,7 +1,5 @@
 """Compares the members, machines, version, health and stats endpoints with etcd."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.non_key_endpoints_helpers import COUNTED

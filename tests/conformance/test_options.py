@@ -6,8 +6,6 @@ names the text that both must print. etcd runs as a subprocess for each row, and
 command line is parsed in-process.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 

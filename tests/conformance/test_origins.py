@@ -1,7 +1,5 @@
 """Compares the ``cors`` and ``host-whitelist`` options with etcd."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.rows import RawStep, names, row

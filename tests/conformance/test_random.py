@@ -5,8 +5,6 @@ Compares random sequences of v2 requests with etcd, step by step.
 shrinks a failure to the shortest sequence, which can be pasted into a table.
 """
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Compares a member's initial index, restarts and exact statistics with etcd."""
 
-from __future__ import annotations
-
 import json
 import time
 

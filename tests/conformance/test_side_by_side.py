@@ -2,8 +2,6 @@
 Tests which differences the conformance comparison tolerates, and which it reports.
 """
 
-from __future__ import annotations
-
 import time
 
 import pytest

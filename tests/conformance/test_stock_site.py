@@ -5,8 +5,6 @@ Here ``/v2/keys`` and the gateway use their Klein routes instead of the fast pat
 keep the run short, the cases alternate between plain HTTP and mutual TLS.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 import sys

@@ -1,7 +1,5 @@
 """Compares the member and health commands of etcdctl and kvctl on both servers."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -1,7 +1,5 @@
 """Compares v3 ranges, puts, deletes, transactions and compactions with etcd."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.store.protobuf import messages as pb

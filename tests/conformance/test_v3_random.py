@@ -4,8 +4,6 @@ Compares random sequences of v3 requests, and the final HashKV, with etcd.
 ``TEST_CONFORMANCE_EXAMPLES`` sets the number of sequences. Hypothesis shrinks failures.
 """
 
-from __future__ import annotations
-
 import os
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Compares v2 watch events with etcd, both live and from the history."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conformance.rows import RawStep, names, row

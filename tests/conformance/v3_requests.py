@@ -1,7 +1,5 @@
 """Short helper functions that build v3 API requests."""
 
-from __future__ import annotations
-
 from kvd.store.protobuf import messages as pb
 
 # These names serve as both sort targets and compare targets, whose enum values differ.

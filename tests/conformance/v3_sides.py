@@ -5,8 +5,6 @@ Before each row, both stores are emptied and brought to the same revision, so re
 can be compared field by field. Only the Raft term may differ.
 """
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Callable, Iterable, Sequence

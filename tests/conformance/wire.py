@@ -1,7 +1,5 @@
 """A minimal HTTP/1.1 client that returns responses exactly as they were received."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from typing import NamedTuple

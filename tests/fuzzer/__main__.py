@@ -5,8 +5,6 @@ It prints each finding with the command that replays it, continues, and exits wi
 status 1 if there was any. See ``docs/design/testing.rst``.
 """
 
-from __future__ import annotations
-
 import argparse
 import cProfile
 import json

@@ -12,8 +12,6 @@ or a text ``{"prefix", "size", "unique"}``. A field that is a number is unknown 
 schema.
 """
 
-from __future__ import annotations
-
 import base64
 import copy
 import gzip

@@ -1,7 +1,5 @@
 """HTTP/1 and HTTP/2 clients that carry out the steps of a case on in-memory sockets."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 

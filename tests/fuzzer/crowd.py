@@ -6,8 +6,6 @@ flow control and keep reading, apart from ``paused`` watches that share each HTT
 connection. They finish with a small call, and over gRPC with a lease renewal.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ The member, its client port and its poll set are the production classes. Only th
 the sockets and epoll are replaced. Idle time is skipped.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import sys

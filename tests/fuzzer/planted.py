@@ -1,7 +1,5 @@
 """Bugs, most of which kvd once had. Planting them shows that the fuzzer finds them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from math import inf

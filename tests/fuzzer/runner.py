@@ -1,7 +1,5 @@
 """Runs one case against a copy of a prepared member, and measures the harm it does."""
 
-from __future__ import annotations
-
 import gc
 import operator
 import os

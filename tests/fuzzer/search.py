@@ -5,8 +5,6 @@ For each score, the search keeps the best case of each kind of request (MAP-Elit
 Mouret and Clune, 2015), so that one expensive method does not crowd out the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 

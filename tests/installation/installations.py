@@ -1,7 +1,5 @@
 """Installs a wheel away from the checkout, and runs its programs as a user would."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -5,8 +5,6 @@ Uses an installed wheel with default options, on the lowest and pinned dependenc
 ``TEST_DEPENDENCIES=newest`` leaves the versions to pip, and uses the running Python.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

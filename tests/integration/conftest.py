@@ -5,8 +5,6 @@ Set ``TEST_INTEGRATION_SUBJECT=etcd`` to run the tests that are not kvd-specific
 etcd, which validates their expectations.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -6,8 +6,6 @@ the cgroups, and the smallest disk sustains the same quota. Clients write ``QUOT
 (20) times the quota.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

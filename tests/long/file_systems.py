@@ -4,8 +4,6 @@ Runs a member on real file systems on loop devices (``make file-systems``).
 This needs root, xfsprogs and btrfs-progs.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import itertools

@@ -7,8 +7,6 @@ of a long and a short queue takes only a sample, so its size does not depend on
 ``ITEMS``.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import defaultdict

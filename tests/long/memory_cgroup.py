@@ -4,8 +4,6 @@ Runs members with default options in real 512 MiB cgroups (``make memory-limit``
 This needs root and takes several minutes, so it is not part of ``make test-all``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

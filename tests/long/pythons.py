@@ -5,8 +5,6 @@ The tests run while the member does, with settings that they must not depend on.
 needs the network and the default ports.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 

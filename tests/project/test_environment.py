@@ -1,7 +1,5 @@
 """Tests for how ``make`` chooses an interpreter and creates its virtual environment."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

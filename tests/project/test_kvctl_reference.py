@@ -1,7 +1,5 @@
 """The manual's reference of kvctl shows everything that the help does."""
 
-from __future__ import annotations
-
 import re
 import runpy
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The safeguards in the Makefile's long targets."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

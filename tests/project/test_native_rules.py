@@ -1,7 +1,5 @@
 """Checks the rules for compiled code in ``docs/design/native-build.rst``."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import Counter, defaultdict

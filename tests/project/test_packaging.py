@@ -1,7 +1,5 @@
 """Tests for the contents of kvd's wheel and source distribution."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

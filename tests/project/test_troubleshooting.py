@@ -1,7 +1,5 @@
 """Tests that the docs quote real messages, and that messages cite real sections."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

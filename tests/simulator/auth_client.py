@@ -1,7 +1,5 @@
 """A simulated client that changes v2 users and roles, and toggles authentication."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.python.failure import Failure

@@ -1,7 +1,5 @@
 """Simulated clocks that drift and jump."""
 
-from __future__ import annotations
-
 from kvd.testing.clock import MachineClock, VirtualTime
 
 

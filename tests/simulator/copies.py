@@ -5,8 +5,6 @@ Such a copy differs from a disk snapshot (``going_back.py``) in the birth times 
 files. The members notice it, and must not issue any revision for a second time.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Simulated disks with I/O errors, limited capacity and bit flips."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

@@ -1,7 +1,5 @@
 """The reference history of v2 events, against which watches and reads are checked."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The fault injector (nemesis) of a simulated cluster, and its faults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import permutations, product
 from random import Random

@@ -6,8 +6,6 @@ were not restored, the *survivors*, stay in the original one. They return once t
 histories differ in a way that kvd promises to detect (``docs/design/raft.rst``).
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

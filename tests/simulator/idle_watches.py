@@ -1,7 +1,5 @@
 """Watchers of rarely changed keys, in a cluster that compacts by itself."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

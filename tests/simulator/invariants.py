@@ -3,8 +3,6 @@ The invariants of Raft, checked after every step of a simulated cluster (raft pa
 figure 3).
 """
 
-from __future__ import annotations
-
 import copy
 from collections import defaultdict
 from collections.abc import Callable, Sequence

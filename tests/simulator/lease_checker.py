@@ -1,7 +1,5 @@
 """Checks that no lease ends early, and that a lease and its keys end together."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -6,8 +6,6 @@ Checks that the clients' v2 history is linearizable.
 single pass.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence

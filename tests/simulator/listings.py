@@ -1,7 +1,5 @@
 """Checks that all members list the same changes, with the same stamps."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvd.store.mvcc.change_list import ListedChange

@@ -3,8 +3,6 @@
 # Twisted leaves Failure without annotations:
 # mypy: allow-untyped-calls
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet

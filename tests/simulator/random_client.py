@@ -1,7 +1,5 @@
 """A simulated client that sends requests to random members at random times."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING, ClassVar
 

@@ -1,7 +1,5 @@
 """A client of a simulated cluster that watches one member after the other."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Simulated request-response RPCs between members."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """A simulated cluster: its machines and its network, in one virtual time."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import ClassVar
 

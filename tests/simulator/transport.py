@@ -1,7 +1,5 @@
 """A simulated transport that models peer addresses and the connection handshake."""
 
-from __future__ import annotations
-
 import attrs
 
 from kvd.raft.codec import decode_message, encode_message

@@ -1,7 +1,5 @@
 """The member states in which faults are most harmful, for targeted injection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """A simulated operator who performs a rolling upgrade."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """A simulated client that changes v3 users and roles, and toggles authentication."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ Every change and every response has a revision, so the linearization order is kn
 only has to be consistent with each response's contents and with real time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple

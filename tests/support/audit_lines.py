@@ -1,7 +1,5 @@
 """An audit log that tests can read back, written without a thread."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Generates test certificates with ``kvctl``, as an operator would."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Sequence
 

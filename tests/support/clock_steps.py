@@ -5,8 +5,6 @@ Runs a ``Clock`` in steps, as a reactor does.
 work is spread over reactor iterations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from twisted.internet.base import DelayedCall

@@ -1,7 +1,5 @@
 """Builds kvd's wheel and source distribution outside the checkout."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

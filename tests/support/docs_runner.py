@@ -1,7 +1,5 @@
 """Executes documentation pages step by step, using temporary ports and directories."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

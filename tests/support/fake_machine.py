@@ -1,7 +1,5 @@
 """A machine in memory, on which tests load configurations."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Container, Mapping
 

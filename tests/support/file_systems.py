@@ -1,7 +1,5 @@
 """Creates real file systems on loop devices, and reads their devices' counters."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

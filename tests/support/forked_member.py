@@ -5,8 +5,6 @@ Imports take four fifths of a member's startup time, and the tests start hundred
 members.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import signal

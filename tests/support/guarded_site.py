@@ -7,8 +7,6 @@ the user on to the member, and ``/basic`` does not.
 ``/remote`` is like ``/basic``, but forwards to the member's client port.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from base64 import b64encode

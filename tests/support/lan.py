@@ -12,8 +12,6 @@ A virtual LAN of three hosts and a switch, built from network namespaces.
 Deleting the namespaces removes the whole network.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

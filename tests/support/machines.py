@@ -1,7 +1,5 @@
 """Terminals on the machines of a virtual LAN, for following the manual."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -9,8 +9,6 @@ Each NAME (such as ``_etcd-server._tcp``) gets an SRV record or an A record. The
 prints its port once it is listening on 127.0.0.1.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ It leaves out the tests that are marked ``source_only``, and fails any other tes
 patches compiled code. Such a patch may have no effect, so the test would prove nothing.
 """
 
-from __future__ import annotations
-
 import pkgutil
 import sys
 from collections.abc import Iterator

@@ -37,8 +37,6 @@ No block has to follow these comments:
     of them if WORD is omitted.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import cache

@@ -5,8 +5,6 @@ Tests never assert how fast a member is, because a busy machine slows everything
 The generous timeout only catches conditions that never become true.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Finds an interpreter for each version of Python that kvd supports."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

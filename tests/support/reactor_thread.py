@@ -1,7 +1,5 @@
 """Runs Twisted code from blocking tests, using one reactor in a background thread."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Awaitable, Callable
 

@@ -8,8 +8,6 @@ For pure Python work, :func:`count_executed_lines` counts executed lines instead
 is the same on every machine.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import gc

@@ -1,7 +1,5 @@
 """Reads and extends ``releases.txt``, the list of earlier releases."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import NamedTuple

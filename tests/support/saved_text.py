@@ -1,7 +1,5 @@
 """The bytes that editors and shells write for a line of text."""
 
-from __future__ import annotations
-
 import pytest
 
 

@@ -1,7 +1,5 @@
 """An in-memory cluster with v3 authentication, and shorthands to manage its users."""
 
-from __future__ import annotations
-
 from kvd.testing import InMemoryCluster
 
 

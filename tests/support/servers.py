@@ -4,8 +4,6 @@ Runs real kvd and etcd servers on loopback, for conformance tests and benchmarks
 Each server is a separate process that is started from a configuration file.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -8,8 +8,6 @@ pytest-xdist, every worker would first import all files, which takes a tenth of 
 A claim is a file in the ``--claims`` directory, which must be empty at the start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import zip_longest
 from pathlib import Path

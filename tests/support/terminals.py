@@ -1,7 +1,5 @@
 """A persistent shell and background processes for running documented commands."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Tests for the line counter on which other tests' limits rely."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

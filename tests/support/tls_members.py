@@ -1,7 +1,5 @@
 """Helpers for members with TLS on both ports, and for their HTTPS clients."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl

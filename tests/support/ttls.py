@@ -1,7 +1,5 @@
 """TTLs for tests of real processes, which must pass however slowly they run."""
 
-from __future__ import annotations
-
 import time
 
 # Outlasts any test module. The web UI rounds it to "9 hours" for 30 minutes, which is

@@ -1,7 +1,5 @@
 """Keeps the user's environment variables from configuring what the tests run."""
 
-from __future__ import annotations
-
 import atexit
 import json
 import os

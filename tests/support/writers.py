@@ -1,7 +1,5 @@
 """A background writer and test data for live migration tests."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

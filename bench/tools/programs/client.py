@@ -5,8 +5,6 @@ The job is JSON on standard input. The program prints the CPU seconds of the wor
 without those of its imports and of the first connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -2,8 +2,6 @@
 The workloads of kvd's three client flavors. Each returns its number of correct results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from inspect import isawaitable
 from typing import Any, TypedDict

@@ -1,7 +1,5 @@
 """The workloads of ``kvd_workloads`` that the usual clients for etcd also have."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import aetcd

@@ -12,8 +12,6 @@ A slot is a key with a TTL, which can be created only if it does not exist. The 
 therefore holds no matter which instances serve the requests.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import sys

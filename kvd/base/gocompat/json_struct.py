@@ -6,8 +6,6 @@ string field unchanged. Input that Python accepts but Go does not is rejected, a
 nesting depth is limited.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

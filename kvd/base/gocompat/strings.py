@@ -1,7 +1,5 @@
 """Go-compatible escaping, quoting, path cleaning and media type parsing."""
 
-from __future__ import annotations
-
 import re
 from binascii import a2b_qp
 from typing import Final, NamedTuple

@@ -10,8 +10,6 @@ This module is separate from :mod:`kvd.base.gocompat.urls`, so that kvctl starts
 quickly.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 _PORT_MAX: Final = 65535

@@ -5,8 +5,6 @@ Peer URL validation implements only the part of Go's parser that applies to URLs
 host and a port. URLs with a path are rejected.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Sequence

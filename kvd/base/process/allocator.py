@@ -1,7 +1,5 @@
 """Tunes glibc's malloc so that freed memory is returned to the operating system."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import resource

@@ -1,7 +1,5 @@
 """Finds the memory limit that a container runtime or systemd has set for a process."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

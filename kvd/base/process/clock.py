@@ -1,7 +1,5 @@
 """Makes a whole reactor use a monotonic clock."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

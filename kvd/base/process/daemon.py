@@ -1,7 +1,5 @@
 """Reports the result of startup to the ``twistd`` command that launched a daemon."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

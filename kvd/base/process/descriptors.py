@@ -1,7 +1,5 @@
 """Raises the file descriptor limit, and divides it among the process's uses."""
 
-from __future__ import annotations
-
 import resource
 from collections.abc import Callable
 from typing import Final

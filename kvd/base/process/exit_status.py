@@ -1,7 +1,5 @@
 """The status with which a failed service ends, and how the process exits with it."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

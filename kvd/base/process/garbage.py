@@ -9,8 +9,6 @@ connection. Python's own schedule considers neither that time nor the size of th
 garbage, so this module replaces it. See ``docs/design/garbage.rst``.
 """
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import Callable

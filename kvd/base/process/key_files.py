@@ -1,7 +1,5 @@
 """Keeps files that only root may read available after ``twistd --uid``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Writes to a log destination from a thread, because any destination can block."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

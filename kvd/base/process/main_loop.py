@@ -1,7 +1,5 @@
 """Speeds up the reactor's event dispatch, and measures CPU time per iteration."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Measures how long the reactor is blocked, and logs the long stalls."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import partial

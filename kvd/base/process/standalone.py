@@ -1,7 +1,5 @@
 """Configures the process for a member: clock, signals, limits, GC and exit status."""
 
-from __future__ import annotations
-
 import gc
 import signal
 import sys

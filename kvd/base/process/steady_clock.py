@@ -11,8 +11,6 @@ A step forward makes the reactor fire those timers early, before they can be mov
 lock is then given up too soon, or a request times out, which is safe.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import cache

@@ -1,7 +1,5 @@
 """Sends status notifications to systemd or a compatible supervisor (``sd_notify``)."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Mapping

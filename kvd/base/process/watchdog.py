@@ -16,8 +16,6 @@ suspended or migrated. Such a process resumes by itself, and restarting it would
 help.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import signal

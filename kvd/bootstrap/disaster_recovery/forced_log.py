@@ -6,8 +6,6 @@ increasing and every later start replays to the same state. They are marked as c
 without a vote, because no other voter remains.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ Estimates the highest revision that the clients of a lost cluster may have seen.
 See ``docs/design/backup.rst``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterable, Sequence

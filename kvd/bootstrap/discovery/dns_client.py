@@ -1,7 +1,5 @@
 """DNS client: looks up SRV and address records without blocking the reactor."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Errors raised by cluster discovery."""
 
-from __future__ import annotations
-
 from kvd.errors import KvdError
 
 type InitialMembers = tuple[tuple[str, tuple[str, ...]], ...]

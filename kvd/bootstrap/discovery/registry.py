@@ -11,8 +11,6 @@ Both classes implement :class:`~kvd.bootstrap.discovery.token.MemberRegistry`. T
 messages match etcd's where possible.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Awaitable

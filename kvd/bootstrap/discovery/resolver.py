@@ -7,8 +7,6 @@ so a wildcard or a broken domain in the search list would hide all later ones. T
 module therefore chooses the names and the servers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from io import StringIO

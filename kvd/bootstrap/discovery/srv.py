@@ -1,7 +1,5 @@
 """DNS discovery, which finds the initial members in SRV records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import count

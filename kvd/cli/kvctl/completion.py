@@ -10,8 +10,6 @@ click finds the candidates. Its own scripts are not used, because in bash they i
 untrusted key names without quoting, and split URLs at their colons.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Mapping
 from functools import partial

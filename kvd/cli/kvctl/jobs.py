@@ -2,8 +2,6 @@
 Runs blocking calls in threads, so that an unresponsive member cannot delay Ctrl-C.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
 from functools import partial

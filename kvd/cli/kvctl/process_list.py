@@ -6,8 +6,6 @@ long since copied them, so that memory can be overwritten. This happens before t
 command line is parsed, because importing the parser takes most of a command's time.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

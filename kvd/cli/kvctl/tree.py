@@ -1,7 +1,5 @@
 """Draws keys and directories as a tree."""
 
-from __future__ import annotations
-
 import locale
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, Protocol

@@ -6,8 +6,6 @@ It therefore gets only the lines from the first difference to the last one, and 
 to a limit.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterable, Iterator
 from difflib import SequenceMatcher

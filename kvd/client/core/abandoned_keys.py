@@ -5,8 +5,6 @@ A removal can time out, and a member that restarts gives each lease its full TTL
 The client's next attempt must not take such a key for that of another client.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final

@@ -5,8 +5,6 @@ The garbage collector can run in any thread, and between any two statements of t
 client. Whatever it closes is therefore closed in a later reactor iteration.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -15,8 +15,6 @@ A call without company starts at once, and a backlog lowers the cost of each cal
 round starts after all of its calls were made, so whatever it reads is current for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Hashable, Mapping
 from typing import Any, cast
 

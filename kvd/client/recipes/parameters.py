@@ -6,8 +6,6 @@ pydantic is recognized by its attributes, so that the clients need not import it
 
 # ruff: noqa: ANN401 -- this module handles arbitrary annotations and values
 
-from __future__ import annotations
-
 import inspect
 import sys
 from annotationlib import Format, get_annotations

@@ -1,7 +1,5 @@
 """The semaphore and the read-write lock, whose holders share a lock's wait queue."""
 
-from __future__ import annotations
-
 import attrs
 
 from kvd.client import v3

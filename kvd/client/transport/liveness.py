@@ -5,8 +5,6 @@ kvd sends heartbeats on the watch's own connection. etcd does not, so the client
 relies on TCP keepalive for its connections, and probes its health.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

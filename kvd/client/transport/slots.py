@@ -16,8 +16,6 @@ A request that has outlived all such callers has a longer timeout or none, and g
 ahead of the newest. Requests without a timeout therefore do not starve.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from math import inf

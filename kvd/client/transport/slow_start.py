@@ -19,8 +19,6 @@ back a client whose member is merely distant, and some of whose callers leave ea
   is short compared with the callers' patience.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from math import inf
 from typing import Any, Final

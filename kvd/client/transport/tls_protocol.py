@@ -7,8 +7,6 @@ once, from inside that connection's ``dataReceived``. Twisted's TLS protocol fre
 OpenSSL state when that happens, and fails with ``AttributeError`` as it continues.
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from twisted.internet.defer import Deferred

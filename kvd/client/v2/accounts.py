@@ -1,7 +1,5 @@
 """Manages v2 users and roles, and enables or disables authentication."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from http import HTTPStatus
 from urllib.parse import quote

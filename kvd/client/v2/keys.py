@@ -1,7 +1,5 @@
 """Builds the HTTP requests of the v2 keys API."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 from urllib.parse import quote_from_bytes, urlencode
 

@@ -1,7 +1,5 @@
 """Parses the JSON responses of the v2 API into values or errors."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final

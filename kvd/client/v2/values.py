@@ -1,7 +1,5 @@
 """The result types of the v2 client: nodes, events, users and roles."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

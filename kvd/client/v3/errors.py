@@ -1,7 +1,5 @@
 """The errors of the v3 API, which are recognized by their message text."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.client.errors import RequestRejected

@@ -13,8 +13,6 @@ The reads show whether a lock or the caller's own condition was false. Only the 
 form is nested, because nesting counts against the server's ``max-txn-ops``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 from kvd.client.core.ownership import Held

@@ -1,7 +1,5 @@
 """The past changes of keys, with their times and users."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial

@@ -16,8 +16,6 @@ No request ever waits for the disk. :mod:`kvd.features.audit.v2` and
 :mod:`kvd.features.audit.v3` format the lines.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import deque

@@ -30,8 +30,6 @@ readiness changes, because only the operator knows which data to keep.
 * Only configured peers with the shared key count, so a stranger has no influence.
 """
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from typing import Final

@@ -34,8 +34,6 @@ joins their cluster as a new member.
 form.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 

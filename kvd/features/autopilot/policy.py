@@ -1,7 +1,5 @@
 """The leader's choice of the next membership change. This module does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ Each member accounts only for the clients that are connected to it, whereas a cl
 that fills the store may use any member.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Describes elections, outages, snapshots and other cluster events for the web UI."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from math import inf

@@ -2,8 +2,6 @@
 The web UI's ``cluster`` endpoint: health, member state history, metrics and events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Request, result and error types shared by the web UI's API endpoints."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

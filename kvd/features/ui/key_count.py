@@ -1,7 +1,5 @@
 """Counts the keys in the v2 and v3 stores for the web UI."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from functools import partial
 from typing import Final

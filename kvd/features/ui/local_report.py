@@ -1,7 +1,5 @@
 """Builds this member's status report for its own web UI and for its peers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import isnan
 from typing import Final

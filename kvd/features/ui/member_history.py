@@ -3,8 +3,6 @@ A member's record of past leaders, peer connections and events such as snapshots
 the web UI.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum

@@ -5,8 +5,6 @@ They cover ten minutes at one-second resolution, six hours at ten-second resolut
 one day at one-minute resolution.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ Histories are held in memory, so a rolling restart would otherwise erase these t
 A member that starts also cannot tell for how long the leader that it finds has led.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

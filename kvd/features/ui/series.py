@@ -1,7 +1,5 @@
 """Combines the members' metric samples into cluster-wide series for the charts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import filterfalse
 from math import isnan

@@ -3,8 +3,6 @@ Merges the members' observations into one state history per member, which shows 
 was the leader, a follower or unreachable.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum

@@ -1,7 +1,5 @@
 """Serves the web UI's static files, with gzip compression and ETags."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator, Mapping
 from functools import cache, cached_property

@@ -1,7 +1,5 @@
 """The ``/debug/vars`` endpoint, in the format of Go's ``expvar``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 

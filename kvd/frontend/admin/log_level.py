@@ -1,7 +1,5 @@
 """``/config/local/log``: changes the log level of a running member."""
 
-from __future__ import annotations
-
 from kvd.base.gocompat import json_struct
 from kvd.config.values import ETCD_LEVELS
 from kvd.frontend.admin.member_context import MemberContext

@@ -1,7 +1,5 @@
 """Process diagnostics: disk stalls, file descriptors and memory use."""
 
-from __future__ import annotations
-
 import gc
 import resource
 import sys

@@ -1,7 +1,5 @@
 """Client request counters, kept as plain integers because they are on the hot path."""
 
-from __future__ import annotations
-
 from kvd.base.histogram import Histogram, exponential_bounds
 
 METHODS = ("GET", "QGET", "HEAD", "PUT", "POST", "DELETE")

@@ -1,7 +1,5 @@
 """The etcd version numbers that kvd reports. Some clients select features by them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.config import Config

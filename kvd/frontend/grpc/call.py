@@ -1,7 +1,5 @@
 """The gRPC wire format of a call, for both unary and streaming methods."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from twisted.logger import Logger

@@ -1,7 +1,5 @@
 """Holds the gRPC calls that arrive before the port is open."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Final, cast

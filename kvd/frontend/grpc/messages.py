@@ -7,8 +7,6 @@ gRPC message framing: each message has a compression flag and a length prefix.
       1 byte   4 bytes
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from typing import Final

@@ -1,7 +1,5 @@
 """Header fields of gRPC calls: metadata and statuses."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from typing import Final

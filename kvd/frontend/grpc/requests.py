@@ -1,7 +1,5 @@
 """Parses gRPC requests, and rejects those that would be too expensive to parse."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from kvd.errors import Incident

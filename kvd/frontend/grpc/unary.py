@@ -1,7 +1,5 @@
 """Serves unary gRPC calls, which have one request and one response."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Renders metrics in the Prometheus text format, with one registry per member."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 from typing import NamedTuple

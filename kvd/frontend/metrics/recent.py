@@ -1,7 +1,5 @@
 """Reports how much counters have risen recently, for :mod:`kvd.health.trends`."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial

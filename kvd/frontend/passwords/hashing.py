@@ -1,7 +1,5 @@
 """Hashes and verifies passwords with bcrypt. Both are slow and must run in threads."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from hashlib import blake2b
 from typing import Final

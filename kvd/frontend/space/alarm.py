@@ -1,7 +1,5 @@
 """Raises the NOSPACE alarm, and clears it when its cause is gone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Frees the memory of obsolete data in the background, even without writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ Decides the storage quota, and how much v3 history the cluster keeps.
 Everything here is a function of values (``docs/design/v3-store.rst``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 

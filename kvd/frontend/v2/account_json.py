@@ -1,7 +1,5 @@
 """Parses and renders the JSON for v2 users and roles."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

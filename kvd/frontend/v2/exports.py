@@ -1,7 +1,5 @@
 """``/v2/export``, a kvd extension that reads a directory with its hidden keys."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Applies the access rule to ``/v2/keys`` requests and to the events of watches."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.frontend.v2.authorization import describe_user

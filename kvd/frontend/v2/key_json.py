@@ -1,7 +1,5 @@
 """Renders v2 events and errors as JSON, exactly as etcd does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kvd.errors import Cause

@@ -1,7 +1,5 @@
 """Builds ``/v2/keys`` responses and errors. Large ones are rendered incrementally."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from twisted.internet.defer import Deferred

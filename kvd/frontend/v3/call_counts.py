@@ -2,8 +2,6 @@
 Per-method gRPC call counters. They are plain integers, since every call updates them.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

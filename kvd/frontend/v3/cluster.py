@@ -1,7 +1,5 @@
 """The v3 Cluster service, which lists, adds, updates and removes cluster members."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

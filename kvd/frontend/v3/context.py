@@ -1,7 +1,5 @@
 """The context that the services of the v3 API share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cached_property
 

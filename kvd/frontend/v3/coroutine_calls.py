@@ -1,7 +1,5 @@
 """Helpers for v3 services whose methods are coroutines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final, cast

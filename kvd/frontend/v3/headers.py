@@ -1,7 +1,5 @@
 """Encodes v3 response headers: cluster ID, member ID, revision and Raft term."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.replica.node.node import Node

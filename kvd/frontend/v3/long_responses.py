@@ -1,7 +1,5 @@
 """Builds large v3 responses incrementally, within each client's memory budget."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from typing import Any, Final

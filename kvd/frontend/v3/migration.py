@@ -1,7 +1,5 @@
 """The Migration service, a kvd extension (``docs/design/v3-store.rst``)."""
 
-from __future__ import annotations
-
 import attrs
 
 from kvd.frontend.v3.calls import Caller, Encoded

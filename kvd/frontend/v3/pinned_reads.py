@@ -1,7 +1,5 @@
 """Aborts client reads that keep a compaction from freeing memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

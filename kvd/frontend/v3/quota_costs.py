@@ -1,7 +1,5 @@
 """Estimates how much of the storage quota a v3 request needs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.store.mvcc.intervals import interval

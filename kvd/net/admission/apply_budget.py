@@ -2,8 +2,6 @@
 Limits how long Raft entries that are slow to apply can delay other clients' writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -6,8 +6,6 @@ clients that read at full speed would be shed for the member's own burst. See
 ``docs/design/admission.rst``.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

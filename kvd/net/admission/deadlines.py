@@ -1,7 +1,5 @@
 """Enforces the deadlines of gRPC calls, gateway calls and TLS handshakes."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from heapq import heappop, heappush
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """A set that knows which client holds most of it, for limits that clients share."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

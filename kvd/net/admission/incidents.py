@@ -6,8 +6,6 @@ passes one of a few points on its way to the client, however. Those points recor
 :class:`~kvd.errors.Incident` that the error carries, so no handler has to report it.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from twisted.internet.interfaces import IReactorTime

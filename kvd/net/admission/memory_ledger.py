@@ -12,8 +12,6 @@ measured memory of the process shows that idle transfers retain more than is kno
 See ``docs/design/admission.rst``.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import deque

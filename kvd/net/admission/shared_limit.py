@@ -1,7 +1,5 @@
 """Divides a configured limit, such as ``watchers-max``, among client addresses."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 

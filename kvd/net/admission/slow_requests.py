@@ -1,7 +1,5 @@
 """Logs the requests that take longer than ``warning-unary-request-duration``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Final

@@ -1,7 +1,5 @@
 """Measures how long a client request spends queued, replicating and executing."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.net.admission.principals import Flow

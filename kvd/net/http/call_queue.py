@@ -2,8 +2,6 @@
 Queues HTTP requests from in-process clients until the member's HTTP server exists.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from twisted.internet.interfaces import IReactorTime

@@ -1,7 +1,5 @@
 """Decodes chunked request bodies with llhttp, within size limits."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from httptools import HttpParserError, HttpRequestParser

@@ -1,7 +1,5 @@
 """Responses that several routes share: errors, redirects, plain text."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvd.errors import Incident

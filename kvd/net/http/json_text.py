@@ -1,7 +1,5 @@
 """Encodes JSON text exactly as Go does, either at once or in chunks."""
 
-from __future__ import annotations
-
 from codecs import getincrementaldecoder
 from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Renders large responses chunk by chunk, no faster than the client reads them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Hashable, Iterator
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """The interface through which ``HttpPort`` manages HTTP/1 and HTTP/2 connections."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from kvd.net.admission.principals import Flow

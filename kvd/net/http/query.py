@@ -1,7 +1,5 @@
 """Parses URL-encoded forms and query strings as Go does."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.base.gocompat import strings

@@ -1,7 +1,5 @@
 """Parses HTTP request lines, and builds redirects to normalized paths."""
 
-from __future__ import annotations
-
 import re
 from html import escape
 from typing import ClassVar, Final, NamedTuple

@@ -9,8 +9,6 @@ Each call parses at most one request, and leaves the following bytes in the buff
 llhttp parses the header fields (``headers``) and chunked bodies (``chunked_body``).
 """
 
-from __future__ import annotations
-
 import re
 from sys import getsizeof
 from typing import Final

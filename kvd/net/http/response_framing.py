@@ -1,7 +1,5 @@
 """Encodes HTTP/1 responses: the status line, CORS and date headers, and framing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from email.utils import formatdate
 from http import HTTPStatus

@@ -13,8 +13,6 @@ Input is read only when a message is wanted and the client's CPU share allows. A
 that is being assembled or processed counts against the client's memory budget.
 """
 
-from __future__ import annotations
-
 import codecs
 from collections.abc import Callable
 from functools import partial

@@ -40,8 +40,6 @@ See "HTTP/2 and gRPC" in ``docs/design/http.rst``, and ``docs/design/admission.r
 the scheduler and the memory budget.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast

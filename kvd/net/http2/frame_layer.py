@@ -6,8 +6,6 @@ The sans-IO framing layer of an HTTP/2 connection: bytes to streams and back. ::
     bytes <-- take_output <-- send, end ...    (kvd.net.http2.frame_sender)
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """HTTP/2 frame types, error codes and frame encoding (RFC 9113 4, 6 and 7)."""
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

@@ -6,8 +6,6 @@ fields are a one-byte index. The static table and Huffman decoding come from the
 ``hpack`` library.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar, Final
 
 from hpack.exceptions import HPACKDecodingError

@@ -5,8 +5,6 @@ It never uses the dynamic table, so an encoded block is valid on every connectio
 can be reused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Decodes HTTP/2 request headers, and caches the blocks that a client repeats."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Passes non-gRPC requests on HTTP/2 streams to the port's HTTP routes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from kvd.net.admission.control import SHED

@@ -6,8 +6,6 @@ after the rest of the request has been reserved from the client's memory budget.
 declared length alone reserves nothing.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

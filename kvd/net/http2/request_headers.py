@@ -1,7 +1,5 @@
 """Validates the header fields of HTTP/2 requests (RFC 9113 8.2 and 8.3)."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

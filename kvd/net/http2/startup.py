@@ -1,7 +1,5 @@
 """Tells a browser from a gRPC client before the port is open."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.net.http2 import frames

@@ -1,7 +1,5 @@
 """Sets up TLS for the client port and the peer port from the configuration."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from datetime import datetime

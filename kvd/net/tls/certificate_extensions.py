@@ -5,8 +5,6 @@ The cryptography package parses all of a certificate's extensions or none. It re
 few harmless encodings that real CAs produce, so those are corrected in a copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Creates CA certificates, leaf certificates and revocation lists."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta

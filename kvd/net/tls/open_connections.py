@@ -12,8 +12,6 @@ therefore remembered, and the chains are rebuilt from those.
 # Relax mypy, because Twisted has no type annotations for its TLS transport.
 # mypy: allow-untyped-calls
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Final, cast

@@ -5,8 +5,6 @@ cryptography parses most fields lazily. These functions read each field that kvd
 so that a malformed one fails at once, and not during a handshake.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cryptography import x509

@@ -1,7 +1,5 @@
 """Extracts the TLS settings of the client and peer ports from the configuration."""
 
-from __future__ import annotations
-
 import os
 from typing import Any, Final
 

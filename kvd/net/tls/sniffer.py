@@ -8,8 +8,6 @@ Accepts plaintext and TLS connections on one port, by inspecting their first byt
     TCP --- the plaintext protocol            otherwise
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, cast
 
 from twisted.protocols.tls import TLSMemoryBIOFactory

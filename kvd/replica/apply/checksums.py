@@ -12,8 +12,6 @@ These entries do not change any state machine. This format belongs to the first 
 level. A new version or checksum algorithm would need a new feature level.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Iterable

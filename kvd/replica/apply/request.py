@@ -12,8 +12,6 @@ also be matched to the waiting client::
     member_id:8 sequence:8  the cluster machine's record
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Final

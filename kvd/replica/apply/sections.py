@@ -14,8 +14,6 @@ corrupt, missing, repeated or reordered frame immediately. Field sizes are in by
     5 finish   number of sections:4                      last, once
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

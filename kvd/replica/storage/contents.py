@@ -1,7 +1,5 @@
 """Reads a member's snapshot and WAL without locking or modifying its files."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Generator
 from struct import Struct

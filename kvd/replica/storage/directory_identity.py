@@ -14,8 +14,6 @@ Each ``founder`` line has the member ID and directory ID of an initial member. `
 is the feature level at bootstrap, and is omitted for the first level.
 """
 
-from __future__ import annotations
-
 from zlib import crc32
 
 import attrs

@@ -9,8 +9,6 @@ The file is only a hint. A bad one is ignored, and so is a copy, which may be on
 smaller disk.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from kvd.base.disk import Disk

@@ -1,7 +1,5 @@
 """A consistent view of the files of a member that may be running."""
 
-from __future__ import annotations
-
 from kvd.base.atomic_file import TEMPORARY
 from kvd.base.disk import Disk, OpenFile
 from kvd.replica.storage.data_dir import DataDir, storage_error_from

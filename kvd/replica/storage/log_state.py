@@ -1,7 +1,5 @@
 """Checks each WAL record against Raft's safety invariants."""
 
-from __future__ import annotations
-
 from kvd.errors import invariant
 from kvd.raft.messages import NO_MEMBER, HardState
 from kvd.replica.storage.records import RaftStateRecord, SnapshotReference

@@ -1,7 +1,5 @@
 """Opens a member's storage, recovering any existing data."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 

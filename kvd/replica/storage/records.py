@@ -5,8 +5,6 @@ All integers are unsigned and little-endian. ``docs/design/disk-format.rst`` spe
 the format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum
 from struct import Struct, error

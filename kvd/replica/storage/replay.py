@@ -1,7 +1,5 @@
 """Replays the WAL to recover the hard state and the entries after a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Sequence
 from itertools import pairwise
 from typing import Final

@@ -1,7 +1,5 @@
 """Reads what is still intact in a corrupt data directory, without changing it."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Generator, Iterator
 from contextlib import suppress

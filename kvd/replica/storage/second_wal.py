@@ -6,8 +6,6 @@ mount point. The first can be found. The others are recognized when they are rea
 because the data directory records how far the WAL had reached.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 from kvd.base.disk import DISK_FULL, Disk

@@ -8,8 +8,6 @@ segment is truncated only if nothing follows the invalid record and it looks tor
 the file are preallocated space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Moves a member's unusable data out of the way, and keeps the newest copies."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.base.atomic_file import TEMPORARY

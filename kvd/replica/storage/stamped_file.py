@@ -10,8 +10,6 @@ A snapshot of a whole disk keeps birth times, and some file systems have none. S
 copies pass for the original.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import attrs

@@ -8,8 +8,6 @@ Two kinds of evidence are used (``docs/design/disk-format.rst``, The tail rule):
 * After that position, only a record with a missing or zeroed sector can be torn.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple

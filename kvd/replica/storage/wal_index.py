@@ -1,7 +1,5 @@
 """Finds and reads Raft entries in the WAL, for followers that are far behind."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import Final
 

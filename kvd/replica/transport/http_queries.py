@@ -7,8 +7,6 @@ subject to the same timeout and connection limit as a peer that has not complete
 handshake.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final

@@ -1,7 +1,5 @@
 """Per-peer traffic counters for metrics."""
 
-from __future__ import annotations
-
 import attrs
 
 from kvd.base.histogram import Histogram, exponential_bounds

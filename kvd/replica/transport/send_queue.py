@@ -1,7 +1,5 @@
 """A peer connection's bounded send queue, which heartbeats and votes can bypass."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, Protocol
 

@@ -2,8 +2,6 @@
 Settings of the peer protocol: the identity that a member sends, limits and timeouts.
 """
 
-from __future__ import annotations
-
 import attrs
 
 PROTOCOL_VERSION = 3

@@ -1,7 +1,5 @@
 """Replaces advertised default URLs that other machines cannot reach."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from typing import Any, Final
 from urllib.parse import SplitResult, urlsplit

@@ -8,8 +8,6 @@ also recorded in plain digits, because etcd's files use numbers where its flags 
 ``8.589934592e+09``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from decimal import Decimal, InvalidOperation
 from typing import Final

@@ -5,8 +5,6 @@ The same settings can mean another directory to etcd than to kvd. A member that
 overlooked the data there would serve an empty store.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping
 from typing import Final

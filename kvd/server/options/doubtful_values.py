@@ -1,7 +1,5 @@
 """Finds values that are well formed, but would not do what their author meant."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Builds a configuration from the keyword arguments of an embedding application."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Lowers the defaults that bound a member's memory, so that it fits a memory limit."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final
 

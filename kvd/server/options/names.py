@@ -1,7 +1,5 @@
 """Maps etcd's former and nested names to options, and suggests names for typos."""
 
-from __future__ import annotations
-
 import difflib
 from typing import Final
 

@@ -5,8 +5,6 @@ These secrets may be binary, and are used byte for byte. Dropping a byte order m
 would change the key of a running cluster, and split it during a rolling upgrade.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kvd.base.secret_text import decode_secret

@@ -7,8 +7,6 @@ The proxy's data directory, which stores the members' peer URLs across restarts.
     <data-dir>/proxy/cluster    {"PeerURLs":["http://10.0.0.1:2380",...]}, as in etcd
 """
 
-from __future__ import annotations
-
 from kvd.base.atomic_file import replace_file
 from kvd.base.disk import Disk, FileLock
 from kvd.errors import StorageError

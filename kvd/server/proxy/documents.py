@@ -1,7 +1,5 @@
 """The JSON formats of the proxy's peer URL file and of etcd's member list."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Final

@@ -12,8 +12,6 @@ holds at most one read and one write buffer per direction.
 # Twisted has no type annotations for Failure and TimeoutMixin.
 # mypy: allow-untyped-calls
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from typing import Any, Final

@@ -13,8 +13,6 @@ Integers are little-endian. A page has 4096 bytes, or a multiple for long values
 The root bucket maps the name of each bucket to its root page.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

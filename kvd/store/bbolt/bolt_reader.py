@@ -1,7 +1,5 @@
 """Reads bbolt databases. See :mod:`kvd.store.bbolt.bolt_format` for the format."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from mmap import mmap
 from typing import Final

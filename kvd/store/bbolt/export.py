@@ -1,7 +1,5 @@
 """Exports the state as an etcd database, for use with etcd's tools."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Converts an etcd database to a v3 store; the inverse of the ``export`` module."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Mapping
 from itertools import groupby

@@ -12,8 +12,6 @@ etcd keeps an unknown bucket forever, and includes it in its own snapshots. The 
 tells whether the v2 data is still as recent as the rest of the file.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from itertools import groupby

@@ -14,8 +14,6 @@ The random IDs of the members' data directories are left out. Members use those 
 recognize each other, so they must not be disclosed to just any peer.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from kvd.errors import RequestError

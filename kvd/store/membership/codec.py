@@ -16,8 +16,6 @@ A request is ``{"publish": record}`` (peer URLs are ignored), ``{"version": "3.4
 ``{"level": 2}`` or ``{"archive": [claim IDs], "expected": [claim IDs]}``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any

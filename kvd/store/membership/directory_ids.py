@@ -5,8 +5,6 @@ Each data directory gets a random 64-bit ID when a member first starts in it. Me
 exchange these IDs during bootstrap, and publish them through the Raft log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

@@ -22,8 +22,6 @@ know the marks of some entries must leave those out of its range.
 ``docs/design/raft.rst`` has the limits, and the designs that were rejected.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_right
 from itertools import pairwise

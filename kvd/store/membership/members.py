@@ -1,7 +1,5 @@
 """Records of the cluster's members."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from enum import Enum

@@ -6,8 +6,6 @@ revision*. A credential records the auth revision at which it was verified. Chan
 password or recreating the user invalidates all older credentials.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final

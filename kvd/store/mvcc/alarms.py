@@ -1,7 +1,5 @@
 """The cluster's NOSPACE and CORRUPT alarms, and the requests that they block."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

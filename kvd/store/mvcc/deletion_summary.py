@@ -13,8 +13,6 @@ No key between two spans was deleted. Merging spans and truncating keys can over
 the deletions, but can never hide one.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left, bisect_right
 from typing import Final

@@ -1,7 +1,5 @@
 """Lets watchers that catch up skip the revisions that did not change their keys."""
 
-from __future__ import annotations
-
 from heapq import heappop, heappush, heapreplace
 from typing import Final
 

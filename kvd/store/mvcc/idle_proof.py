@@ -13,8 +13,6 @@ A watch often starts at the revision that wrote its keys. Those puts are still t
 keys' versions, so the proof recovers them. See ``docs/design/v3-store.rst``.
 """
 
-from __future__ import annotations
-
 from typing import Final, cast
 
 from kvd.store.mvcc.change_log import ChangeMap

@@ -4,8 +4,6 @@ An interval tree, which efficiently finds the key ranges that contain a key.
 Clients may watch 100,000 ranges, and every change must be matched against them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.store.mvcc.intervals import Interval, contains

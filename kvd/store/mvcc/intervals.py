@@ -1,7 +1,5 @@
 """Half-open key intervals, built from the ``key`` and ``range_end`` of requests."""
 
-from __future__ import annotations
-
 from typing import Final
 
 type Interval = tuple[bytes, bytes | None]

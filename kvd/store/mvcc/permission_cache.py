@@ -7,8 +7,6 @@ entries share the keys of a role. An entry then costs two pointers for each of i
 ranges, however long the keys are, so counting ranges bounds the memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

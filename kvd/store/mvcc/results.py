@@ -1,7 +1,5 @@
 """The results of applied v3 requests, before they are encoded as responses."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.base.value_class import ValueClass

@@ -1,7 +1,5 @@
 """Walks a transaction's operations, and computes the work that they take."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -13,8 +13,6 @@ history::
                    far behind      catching up   live
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterator
 from itertools import islice

@@ -6,8 +6,6 @@ same process may register the same names in protobuf's default pool. ``make prot
 generates ``schema.binpb`` and the type stubs in ``messages.pyi``.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, NamedTuple
 

@@ -2,8 +2,6 @@
 The users and roles of v2 authentication, and etcd's rules for changing them.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from kvd.store.v2.permissions import (

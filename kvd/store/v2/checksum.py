@@ -1,7 +1,5 @@
 """A checksum of the v2 tree that is independent of the order of nodes in memory."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from zlib import crc32

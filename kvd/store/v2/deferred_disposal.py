@@ -1,7 +1,5 @@
 """Frees the memory of removed v2 directories incrementally, to avoid long pauses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Events and nodes of a v2 store as clients see them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The v2 store's recent events, for watches that start at a past index."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from itertools import islice

@@ -1,7 +1,5 @@
 """The write operations of the v2 store, following etcd's semantics."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.errors import Cause, ErrorCode, RequestError

@@ -1,7 +1,5 @@
 """The permissions of a v2 role: key patterns for reading and for writing."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 # A list of key patterns or role names. None means never set, and is shown as JSON null.

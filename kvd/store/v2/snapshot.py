@@ -15,8 +15,6 @@ The header is followed by the event history, and then the tree in depth-first or
     end       255
 """
 
-from __future__ import annotations
-
 import struct
 from collections import OrderedDict
 from collections.abc import Generator, Iterable, Iterator

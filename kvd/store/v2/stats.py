@@ -1,7 +1,5 @@
 """The operation counters of ``/v2/stats/store``, counted exactly as etcd does."""
 
-from __future__ import annotations
-
 # The counters, in etcd's order. Gets are counted only on the member that serves them.
 # The other counters are the same on every member, and are stored in snapshots.
 LOCAL = ("gets_success", "gets_fail")

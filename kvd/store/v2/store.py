@@ -1,7 +1,5 @@
 """The v2 store's state, with path lookup and listing. Writes are in ``mutations``."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from heapq import merge

@@ -1,7 +1,5 @@
 """Converts v2 keys and values between text and their stored bytes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 type Value = bytes | memoryview

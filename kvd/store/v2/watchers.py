@@ -1,7 +1,5 @@
 """The v2 watchers, and the queue of events that are waiting to be delivered."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Errors and warnings for in-memory tests that hang, loop or leak resources."""
 
-from __future__ import annotations
-
 
 class WaitTimeout(AssertionError):
     """

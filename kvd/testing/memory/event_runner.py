@@ -1,7 +1,5 @@
 """Advances virtual time one timer at a time, and detects infinite loops."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Faults that a test injects into the next requests to a member."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 import attrs

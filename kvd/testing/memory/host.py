@@ -1,7 +1,5 @@
 """Simulated hosts that run the real kvd service on an in-memory disk and network."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random

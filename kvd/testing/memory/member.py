@@ -1,7 +1,5 @@
 """A member of an in-memory cluster, with methods to kill, pause and partition it."""
 
-from __future__ import annotations
-
 from kvd.store.v2.history import EventHistory
 from kvd.testing.memory.fault_plan import Faults
 from kvd.testing.memory.host import Host

@@ -1,7 +1,5 @@
 """The shared state of an in-memory test: members, network and virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain
 

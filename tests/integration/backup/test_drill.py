@@ -1,7 +1,5 @@
 """Runs the manual's restore drill, also for users that have only certificates."""
 
-from __future__ import annotations
-
 import re
 
 from tests.support.pages import ROOT, Line, named_block, steps

@@ -9,8 +9,6 @@ Each archive in ``data`` holds a snapshot and the WAL after it, with the same ke
 Since 26.12.0, ``record_release.py`` writes these, and a ``kvctl backup save``.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from base64 import b64decode, b64encode

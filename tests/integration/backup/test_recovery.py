@@ -1,7 +1,5 @@
 """Restores, moves and forces members under load, and checks the data."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests what an autopilot cluster with a backup archive does after losing all data."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

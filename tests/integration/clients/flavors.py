@@ -1,7 +1,5 @@
 """Gives the Twisted, blocking and asyncio clients one blocking interface for tests."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import signal

@@ -5,8 +5,6 @@ The latter promises that the request had no effect. The blocking and asyncio cli
 forward to the Twisted client, so the table covers that one too.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import selectors

@@ -1,7 +1,5 @@
 """Runs kvd and its clients without Linux's APIs, and under gevent."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

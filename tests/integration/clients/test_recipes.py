@@ -1,7 +1,5 @@
 """Tests for the recipes on kvd and etcd. ``test_contention`` adds fault injection."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

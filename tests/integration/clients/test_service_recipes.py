@@ -2,8 +2,6 @@
 Tests for the registry, service agent, topic and configuration recipes on kvd and etcd.
 """
 
-from __future__ import annotations
-
 import json
 from itertools import pairwise
 

@@ -5,8 +5,6 @@ One embedded member is reached on its own port, through a Klein site that has it
 TLS, and in process.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Tests for the v3 client against real kvd and etcd members."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import gatherResults
 from twisted.internet.task import deferLater

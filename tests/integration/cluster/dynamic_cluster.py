@@ -2,8 +2,6 @@
 A cluster with membership changes, and a background writer that records its writes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading

@@ -1,7 +1,5 @@
 """Tests for bootstrapping a cluster with a discovery service or DNS SRV records."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Tests for ``initial-cluster-state: existing``, including etcd's error messages."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from http.client import HTTPConnection

@@ -1,7 +1,5 @@
 """Tests for members that remain learners until they are promoted explicitly."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.cluster.dynamic_cluster import DynamicCluster, is_voter

@@ -1,7 +1,5 @@
 """Tests for adding, moving, replacing and removing members of a real cluster."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """The ``avoid-leadership`` option on real members with mutual TLS."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for a proxy in front of real members: forwarding, membership and startup."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -5,8 +5,6 @@ No acknowledged write may be lost, no event may be duplicated, and a lock must h
 holder.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import threading

@@ -9,8 +9,6 @@ The guarantees checked are:
 * A watch misses no event.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Builds worker logs for the tests of the checkers."""
 
-from __future__ import annotations
-
 from tests.integration.contention.record import LogEntry, RunLog
 
 

@@ -4,8 +4,6 @@ Checkers that verify the recipes' guarantees against the workers' logs.
 Each checker returns one message per violation.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import combinations

@@ -5,8 +5,6 @@ Members and workers are killed and frozen, and responses are dropped. A seed cho
 faults and their targets, but the timing is not deterministic.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

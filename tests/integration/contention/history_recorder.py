@@ -1,7 +1,5 @@
 """Reads the cluster's keys and history, against which the workers' logs are checked."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -6,8 +6,6 @@ for one lock, while leaders are killed.
 ``TEST_CONTENTION_OLD_PYTHON`` to add the clients of an earlier release.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

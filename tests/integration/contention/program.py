@@ -4,8 +4,6 @@ The worker process of the contention tests: ``python -m ...program SETTINGS``.
 It runs all of its roles concurrently until it receives SIGTERM.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

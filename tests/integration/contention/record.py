@@ -4,8 +4,6 @@ The workers' event logs: timestamped JSON lines that survive a kill.
 All processes use the host's monotonic clock, so their times are comparable.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

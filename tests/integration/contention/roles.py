@@ -1,7 +1,5 @@
 """Worker roles that exercise the lock, election, counter, barrier and queue recipes."""
 
-from __future__ import annotations
-
 from kvd.client import NoResponse, OutcomeUnknown
 from kvd.client.recipes import (
     Barrier,

@@ -1,7 +1,5 @@
 """The duration and seed of the contention tests."""
 
-from __future__ import annotations
-
 import os
 import random
 

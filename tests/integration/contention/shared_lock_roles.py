@@ -4,8 +4,6 @@ Worker roles for the semaphore and the read-write lock, with each kind of client
 ``TEST_CONTENTION_CLIENT`` selects the kind.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -4,8 +4,6 @@ Checks the semaphore and the read-write lock under faults, for each client and s
 ``make lock-contention`` runs this.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.conftest import require

@@ -4,8 +4,6 @@ Checkers for the logs of workers that follow registries, topics and configuratio
 Each checker returns one message per violation.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator

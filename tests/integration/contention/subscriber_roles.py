@@ -1,7 +1,5 @@
 """Worker roles that exercise the service registry, topic and configuration recipes."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 
 from kvd.client import NoResponse, OutcomeUnknown

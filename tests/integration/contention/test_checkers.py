@@ -1,7 +1,5 @@
 """Tests that the contention checkers accept valid logs and detect violations."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.contention.checker_helpers import LogBuilder

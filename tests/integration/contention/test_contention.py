@@ -5,8 +5,6 @@ Set ``TEST_CONTENTION_SEED`` to repeat a run, and ``TEST_CONTENTION_SECONDS`` to
 it. ``TEST_CONTENTION_OLD_PYTHON`` runs half of the workers with an earlier release.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.conftest import SUBJECT

@@ -1,7 +1,5 @@
 """Tests that the registry, topic and configuration checkers detect only violations."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.contention.checker_helpers import LogBuilder

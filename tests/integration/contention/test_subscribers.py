@@ -5,8 +5,6 @@ Every subscriber must converge on the correct state, and never see a wrong one. 
 ``TEST_CONTENTION_SEED`` to repeat a run, and ``TEST_CONTENTION_SECONDS`` to extend it.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.conftest import SUBJECT

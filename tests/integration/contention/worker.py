@@ -1,7 +1,5 @@
 """Starts, kills, freezes and stops the worker processes of the contention tests."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

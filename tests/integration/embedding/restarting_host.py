@@ -5,8 +5,6 @@ It runs as a process of its own, so that all threads and descriptors are the mem
 Like many scripts, it never begins logging. Its arguments are a role and three URLs.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

@@ -1,7 +1,5 @@
 """Tests for several members embedded in one process, with in-process clients."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

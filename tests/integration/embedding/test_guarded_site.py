@@ -1,7 +1,5 @@
 """The clients and kvctl behind a host's Basic guard, and its avatars as kvd users."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """Tests for how a member starts, fails and exits in each of Twisted's runners."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A member in another process behind HTTP/1 and HTTP/2 sites, over TCP and mTLS."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

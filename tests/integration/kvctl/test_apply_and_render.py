@@ -1,7 +1,5 @@
 """``kvctl apply`` and ``render`` as processes, with real members and a real nginx."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """kvctl's health checks for members that all advertise only one balancer's URL."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """kvctl against real members whose certificates are renewed or wrong."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Tests for kvctl's SRV discovery, in a network namespace with DNS on port 53."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

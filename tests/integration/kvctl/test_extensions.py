@@ -2,8 +2,6 @@
 Tests for the kvctl commands that etcdctl lacks, against kvd, etcd and TLS members.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import pty

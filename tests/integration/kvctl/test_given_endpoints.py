@@ -1,7 +1,5 @@
 """Commands for a member that advertises the URL of an unrelated store."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

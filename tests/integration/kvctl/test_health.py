@@ -1,7 +1,5 @@
 """kvctl's health commands against real members, mostly at unadvertised addresses."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

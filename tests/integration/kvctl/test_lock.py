@@ -1,7 +1,5 @@
 """``kvctl lock`` and ``put --ttl`` against a real member."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Migrates a live etcd cluster to kvd and back, with writes and member failures."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

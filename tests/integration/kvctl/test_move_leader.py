@@ -1,7 +1,5 @@
 """``kvctl move-leader`` against real members of kvd and etcd."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

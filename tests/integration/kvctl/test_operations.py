@@ -1,7 +1,5 @@
 """Runs kvctl's operational commands with each combination of API and credentials."""
 
-from __future__ import annotations
-
 import shlex
 from functools import partial
 from itertools import count

@@ -1,7 +1,5 @@
 """``kvctl register`` with real programs and signals."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

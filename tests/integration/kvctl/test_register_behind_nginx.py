@@ -1,7 +1,5 @@
 """A rolling restart of registered backends behind an nginx that ``render`` updates."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The signals that stop kvctl, ``kvd backup`` and ``kvd restore``."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Tests for the password prompts of kvctl and etcdctl on a terminal."""
 
-from __future__ import annotations
-
 import os
 import pty
 import select

@@ -2,8 +2,6 @@
 Compares the kvctl process with etcdctl: signals, pipes, raw bytes and subprocesses.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -3,8 +3,6 @@ Runs the programs in docs/python, with the port changed. test_pages.py runs thos
 have a file name.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The tutorials of ``apply``, ``render`` and ``register``, with TLS and one prefix."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration.conftest import require

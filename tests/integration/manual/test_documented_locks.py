@@ -4,8 +4,6 @@ Every lock that the documentation shows provides mutual exclusion under contenti
 ``etcdctl lock`` also stands for Go's ``concurrency.Mutex``, which implements it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Runs the programs in docs/python/examples as separate processes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

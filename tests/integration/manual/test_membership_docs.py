@@ -1,7 +1,5 @@
 """Runs the commands of docs/operations/members.rst."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from urllib.request import urlopen

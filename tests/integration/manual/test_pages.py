@@ -1,7 +1,5 @@
 """Runs every command in the user documentation, and checks its output."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

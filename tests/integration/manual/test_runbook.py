@@ -7,8 +7,6 @@ disk-snapshots.rst.
 This takes under a minute, and needs neither root nor the network.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

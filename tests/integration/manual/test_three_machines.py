@@ -5,8 +5,6 @@ The first one's client commands run on machine 1, and on a workstation that has 
 unrelated store.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

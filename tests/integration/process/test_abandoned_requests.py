@@ -1,7 +1,5 @@
 """Tests that a member drops the writes whose clients gave up before it read them."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import select

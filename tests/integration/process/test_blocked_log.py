@@ -1,7 +1,5 @@
 """A member whose server log is a full pipe."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

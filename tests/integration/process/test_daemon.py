@@ -1,7 +1,5 @@
 """Tests for ``twistd kvd`` as a daemon, with and without ``--uid``."""
 
-from __future__ import annotations
-
 import os
 import signal
 import ssl

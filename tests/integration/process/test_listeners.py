@@ -1,7 +1,5 @@
 """Listening ports with real sockets: accepting bursts, keepalive and IPv6."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

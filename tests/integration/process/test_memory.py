@@ -1,7 +1,5 @@
 """Tests that a real member's memory use stays proportional to its stored data."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Checks that the defaults for a memory limit keep real members within that limit."""
 
-from __future__ import annotations
-
 import os
 import re
 from concurrent.futures import ThreadPoolExecutor

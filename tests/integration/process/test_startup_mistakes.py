@@ -5,8 +5,6 @@ All cases run concurrently as real processes. Where etcd also fails, kvd must ex
 the same status.
 """
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

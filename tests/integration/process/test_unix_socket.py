@@ -1,7 +1,5 @@
 """Tests for clients and peers that connect over a Unix socket."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

@@ -5,8 +5,6 @@ Each attack returns a short outcome for the statistics. The server must respond 
 HTTP status below 500 (or 501, 503, 505), an AMP or TLS rejection, or nothing.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import socket

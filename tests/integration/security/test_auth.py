@@ -2,8 +2,6 @@
 Tests that acknowledged v2 auth changes take effect on all members of a real cluster.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -4,8 +4,6 @@ Sends hostile input to all ports of a real member while it serves a normal clien
 Set ``TEST_FUZZ_SECONDS`` to lengthen a run, and ``TEST_FUZZ_SEED`` to repeat it.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -1,7 +1,5 @@
 """The manual's setup of three services with certificates, on a real member."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -1,7 +1,5 @@
 """Tests that attacks on a peer port without TLS have no lasting effect."""
 
-from __future__ import annotations
-
 import re
 import socket
 import struct

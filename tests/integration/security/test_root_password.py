@@ -1,7 +1,5 @@
 """Anonymous clients hammer real members with ``root-password-file`` as they start."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -2,8 +2,6 @@
 Tests for real members with TLS: identity, rotation under load and rejected clients.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import socket

@@ -5,8 +5,6 @@ Each has one connection, with one request at a time. They are built on sans-IO
 libraries, because grpcio can neither choose its source address nor read slowly.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

@@ -1,7 +1,5 @@
 """The workloads of the crowd test: many well-behaved clients at the same time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """A Debian root for each release, with its users and machines."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

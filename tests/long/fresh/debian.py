@@ -1,7 +1,5 @@
 """Minimal Debian root file systems, and a reader who types commands in one."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

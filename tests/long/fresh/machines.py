@@ -5,8 +5,6 @@ Each machine writes to its own overlay directory, which is all that remains afte
 shut down.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

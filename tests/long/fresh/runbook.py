@@ -1,7 +1,5 @@
 """Follows the recovery runbook on three hosts, with v3 users and without v2."""
 
-from __future__ import annotations
-
 from tests.support.docs_runner import DocsRunner
 from tests.support.pages import Commands, Line, named_block
 

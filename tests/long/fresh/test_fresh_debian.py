@@ -6,8 +6,6 @@ Runs ``make test``, the README and the installation guide on a minimal Debian.
 12379 and so on). ``test_packages.py`` has the tests of the packages.
 """
 
-from __future__ import annotations
-
 import re
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

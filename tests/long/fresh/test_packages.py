@@ -5,8 +5,6 @@ Installs, upgrades and removes the packages of ``make release`` on a minimal Deb
 one Debian release share its root file system, and run in order.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

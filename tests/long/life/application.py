@@ -1,7 +1,5 @@
 """An application that writes and watches while its cluster changes."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count

@@ -5,8 +5,6 @@ Commands and options come from the guides. The test adds what they say in prose,
 such as copying a file, and tries every withdrawn credential after each change.
 """
 
-from __future__ import annotations
-
 import ctypes
 import re
 import shutil

@@ -5,8 +5,6 @@ An attack is a function that runs until its process is killed. It sends raw HTTP
 frames through the fuzzer's client, which obeys flow control and nothing else.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import time

@@ -4,8 +4,6 @@ Checks that an ordinary client is served while another client attacks the leader
 Each attack gets a new cluster of three members. Run it with ``make neighbors``.
 """
 
-from __future__ import annotations
-
 import itertools
 import multiprocessing
 import re

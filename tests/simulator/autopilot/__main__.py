@@ -5,8 +5,6 @@ If a seed fails, it prints the command that reproduces the failure and exits wit
 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import multiprocessing

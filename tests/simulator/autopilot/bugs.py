@@ -1,7 +1,5 @@
 """Bugs that each break one of autopilot's safety rules, as context managers."""
 
-from __future__ import annotations
-
 from functools import partial
 from unittest.mock import patch
 

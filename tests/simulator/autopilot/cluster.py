@@ -5,8 +5,6 @@ Each member is a real ``KvdService``, including its peer port and its AMP transp
 rules are numbered as in ``docs/design/membership.rst``.
 """
 
-from __future__ import annotations
-
 import copy
 from collections import Counter
 from collections.abc import Callable

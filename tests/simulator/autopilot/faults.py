@@ -1,7 +1,5 @@
 """Runs one seed: random faults, and then a check that the cluster recovers."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

@@ -4,8 +4,6 @@ Tests service lists, topics and configuration through long outages in virtual ti
 ``TEST_FOLLOWERS_SEEDS`` sets the number of random fault sequences for each topic test.
 """
 
-from __future__ import annotations
-
 import os
 import random
 

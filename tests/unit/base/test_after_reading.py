@@ -1,7 +1,5 @@
 """Tests for deferring callbacks until a batch of reads is complete."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.internet.task import Clock

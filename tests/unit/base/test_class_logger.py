@@ -1,7 +1,5 @@
 """Tests for the logger of class attributes."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

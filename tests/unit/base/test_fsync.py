@@ -1,7 +1,5 @@
 """Tests the choice of the system call that makes a file durable."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

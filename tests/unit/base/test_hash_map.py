@@ -1,7 +1,5 @@
 """A hash map behaves like a dict, shrinks, and is freed in batches."""
 
-from __future__ import annotations
-
 import tracemalloc
 from random import Random
 

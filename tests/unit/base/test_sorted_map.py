@@ -1,7 +1,5 @@
 """Tests that compare ``SortedMap`` with a plain dict that is sorted on every query."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

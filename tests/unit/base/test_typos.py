@@ -1,7 +1,5 @@
 """Recognizing misspelled names."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.base.typos import is_within_one_typo

@@ -1,7 +1,5 @@
 """The bootstrap protocol: a timeout decides nothing, and one rejection is final."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 

@@ -1,7 +1,5 @@
 """The first Raft log entries, which each initial member writes independently."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

@@ -1,7 +1,5 @@
 """Comparing the advertised peer URLs with ``initial-cluster`` by IP address."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import CancelledError, Deferred, succeed

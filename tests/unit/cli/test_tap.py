@@ -1,7 +1,5 @@
 """The command line: ``twistd kvd`` and ``kvd``."""
 
-from __future__ import annotations
-
 import gc
 import os
 import re

@@ -1,7 +1,5 @@
 """A fake cluster for client tests, in which the test controls each response."""
 
-from __future__ import annotations
-
 import json
 
 import attrs

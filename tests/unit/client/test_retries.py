@@ -1,7 +1,5 @@
 """A retrying client logs why it is waiting, at a limited rate."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.logger import formatEvent, globalLogPublisher
 

@@ -1,7 +1,5 @@
 """Parsing the ``log-package-levels`` option."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.config.values import PackageLevels

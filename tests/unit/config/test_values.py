@@ -1,7 +1,5 @@
 """Valid and invalid input for each type of option value."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, strategies
 

@@ -1,7 +1,5 @@
 """An embedded member for tests."""
 
-from __future__ import annotations
-
 from kvd.client.v2 import Client
 from kvd.embedding import InProcess
 from kvd.embedding.inprocess import ENDPOINT

@@ -1,7 +1,5 @@
 """A member whose client API is mounted in a Twisted Web site."""
 
-from __future__ import annotations
-
 import re
 
 from h2.config import H2Configuration

@@ -1,7 +1,5 @@
 """In-process clients for a complete member, with a fake reactor and disk."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

@@ -1,7 +1,5 @@
 """A member's API mounted in a ``twisted.web`` site, compared with its own port."""
 
-from __future__ import annotations
-
 import base64
 import re
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """``remote_resource`` in a site, with the test in the roles of client and member."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A host's guard and the member see the same path, in both kinds of resource."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

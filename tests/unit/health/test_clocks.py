@@ -1,7 +1,5 @@
 """Tests for estimating clock skew from ``Date`` headers."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Tests for the fsync latency and file system checks."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

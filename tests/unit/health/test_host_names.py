@@ -1,7 +1,5 @@
 """Lookups of the names in advertised URLs."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.health.findings import Level

@@ -1,7 +1,5 @@
 """Tests for building a member observation from kvd's or etcd's responses."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.cli.kvctl.apis.survey import parse_metrics

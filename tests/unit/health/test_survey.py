@@ -1,7 +1,5 @@
 """The table of cases by which members are judged (``docs/design/health.rst``)."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

@@ -1,7 +1,5 @@
 """Tests for resolving host names and connecting to them."""
 
-from __future__ import annotations
-
 import socket
 from queue import SimpleQueue
 from threading import Event, current_thread

@@ -1,7 +1,5 @@
 """Tests that members, the Python client and kvctl read PEM files by one rule."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ Nothing happens unless a test ticks, delivers, persists or crashes.
 :meth:`Network.check` verifies the safety properties in figure 3 of the Raft paper.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """An in-memory cluster for tests of faults in a running member's files."""
 
-from __future__ import annotations
-
 from kvd.client.v3 import prefix
 from kvd.errors import KvdError
 from kvd.testing.memory.cluster import InMemoryCluster

@@ -1,7 +1,5 @@
 """A member's service on a fake reactor, ports, worker and process."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tests for an application's services as children of a member, and for early stops."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import attrs

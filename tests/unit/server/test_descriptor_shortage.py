@@ -1,7 +1,5 @@
 """The process of a running member runs out of file descriptors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """Every entrance treats the same host, origin and credentials in the same way."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from urllib.parse import unquote

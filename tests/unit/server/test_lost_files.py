@@ -1,7 +1,5 @@
 """Files of a running member are deleted, truncated, renamed or corrupted."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

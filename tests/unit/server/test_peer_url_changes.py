@@ -1,7 +1,5 @@
 """Tests peer URLs that change in the cluster's record or in the configuration."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 from twisted.logger import capturedLogs, formatEvent

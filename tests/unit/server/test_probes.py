@@ -1,7 +1,5 @@
 """Tests the probes of in-memory clusters in which some members have faults."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.base.process.host import Embedded

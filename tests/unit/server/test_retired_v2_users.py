@@ -1,7 +1,5 @@
 """Tests who is root before and after the v2 API is turned off."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.client.v3 import PermissionDenied

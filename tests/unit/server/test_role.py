@@ -1,7 +1,5 @@
 """Choosing whether a process runs as a member or as a proxy."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

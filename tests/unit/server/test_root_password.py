@@ -1,7 +1,5 @@
 """Tests ``root-password-file`` on in-memory clusters."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred
 

@@ -1,7 +1,5 @@
 """The member service, with a fake reactor, disk and worker thread."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import itertools

@@ -1,7 +1,5 @@
 """Runs the examples in ``docs/python/testing.rst`` with pytest and trial."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

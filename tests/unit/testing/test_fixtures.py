@@ -1,7 +1,5 @@
 """Tests the public pytest fixtures and the test case mixin."""
 
-from __future__ import annotations
-
 import unittest
 
 import pytest

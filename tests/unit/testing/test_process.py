@@ -1,7 +1,5 @@
 """Tests ``MemberProcess``, which runs a member in a subprocess."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

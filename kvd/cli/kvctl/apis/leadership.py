@@ -5,8 +5,6 @@ In kvd as in etcd, any other member rejects the request instead of forwarding it
 client therefore has to find a way to the leader.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import suppress

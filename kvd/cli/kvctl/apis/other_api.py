@@ -4,8 +4,6 @@ Hints for a user who looks for a v3 key through the v2 API, or the reverse.
 The two APIs have separate keyspaces.
 """
 
-from __future__ import annotations
-
 import shlex
 
 from kvd.cli.kvctl.apis.gateway import BlockingGatewayClient, as_bytes, prefix_range_end

@@ -1,7 +1,5 @@
 """Reads a range of v3 keys with their values, in pages of a bounded size."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 

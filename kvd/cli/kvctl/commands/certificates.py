@@ -4,8 +4,6 @@
 The command only writes local files.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from kvd.cli.kvctl.command import Context

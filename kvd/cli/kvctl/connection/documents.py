@@ -1,7 +1,5 @@
 """Parses and validates JSON responses from the members, auth and v3 APIs."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Mapping

@@ -5,8 +5,6 @@ The library takes several times as long to import as a simple command takes to r
 Only the commands that need its retries, watches or locks import this module.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

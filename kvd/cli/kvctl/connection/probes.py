@@ -4,8 +4,6 @@ Examines endpoints before a request is sent, because a write can be sent only on
 The probes find a working member, and check that the endpoints lead to one cluster.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@ Finds client URLs by the DNS SRV records ``_etcd-client._tcp`` and
 ``_etcd-client-ssl._tcp``.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from twisted.internet.defer import TimeoutError as DeferredTimeout

@@ -1,7 +1,5 @@
 """Builds kvctl's TLS context from the certificate files named by the flags."""
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The v2 and v3 clients for the source or target of a transfer, with retries."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial

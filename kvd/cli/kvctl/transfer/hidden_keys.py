@@ -4,8 +4,6 @@ Finds the v2 keys whose names start with ``_``, which ``/v2/keys`` does not list
 kvd lists them for a root user. On any other cluster, they can only be read by name.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from http import HTTPStatus

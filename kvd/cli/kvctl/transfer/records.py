@@ -15,8 +15,6 @@ version 2 holds v3 keys::
     {"end":2}
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

@@ -1,7 +1,5 @@
 """Reads and writes a v2 key tree for a migration, an export or an import."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial

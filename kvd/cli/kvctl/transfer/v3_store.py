@@ -1,7 +1,5 @@
 """Reads and writes v3 keys and their leases for a migration or an import."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final

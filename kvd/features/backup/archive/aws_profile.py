@@ -1,7 +1,5 @@
 """Reads the credentials of an AWS profile, which the obstore library ignores."""
 
-from __future__ import annotations
-
 import configparser
 import os
 from collections.abc import Mapping

@@ -13,8 +13,6 @@ cover the names, so each must be computed again, and listing a timeline download
 segments. An object that fails its own check keeps its digest, and so fails the new one.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections import defaultdict, deque

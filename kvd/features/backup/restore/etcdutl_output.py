@@ -9,8 +9,6 @@ Its WAL adds the new members in term 1, and has nothing else. Each record is fra
 All functions block.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import mmap

@@ -2,8 +2,6 @@
 Signed authentication tokens (JWT), which name their user and need no stored state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

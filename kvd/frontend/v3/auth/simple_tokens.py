@@ -2,8 +2,6 @@
 Simple authentication tokens, which are issued through Raft and stored by every member.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from hashlib import sha256
 from math import inf

@@ -1,7 +1,5 @@
 """The v3 Election service, which provides leader election for clients."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Final
 

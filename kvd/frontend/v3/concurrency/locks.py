@@ -1,7 +1,5 @@
 """The v3 Lock service, which provides named distributed locks."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Final
 

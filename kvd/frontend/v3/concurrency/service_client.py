@@ -1,7 +1,5 @@
 """An in-process client for this member's own services, used by locks and elections."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Coroutine
 from functools import partial

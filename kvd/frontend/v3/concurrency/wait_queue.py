@@ -6,8 +6,6 @@ deleted when its client disappears. Clients that implement etcd's lock recipe th
 share the same queue.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Final, NamedTuple
 

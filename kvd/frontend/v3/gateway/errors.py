@@ -1,7 +1,5 @@
 """Error responses of the JSON gateway, in the format of etcd's gateway."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvd.frontend.v3.long_responses import SHED_ERROR

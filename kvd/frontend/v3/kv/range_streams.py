@@ -1,7 +1,5 @@
 """etcd 3.7's RangeStream method, which returns a range in several responses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Final

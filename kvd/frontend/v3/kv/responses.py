@@ -1,7 +1,5 @@
 """Encodes KV responses. Large ones are encoded incrementally and without copying."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any, Final

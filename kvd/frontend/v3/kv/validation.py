@@ -1,7 +1,5 @@
 """Validates KV requests before they are proposed to Raft."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from itertools import zip_longest

@@ -7,8 +7,6 @@ for each lease, or -1 if the former leader does not know. All are 64-bit big-end
 integers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from math import ceil
 from typing import Final

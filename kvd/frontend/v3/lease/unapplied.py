@@ -1,7 +1,5 @@
 """Lease requests that are in the leader's Raft log but have not been applied yet."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -6,8 +6,6 @@ notifications run in batches for all watchers, so that their number does not dec
 long the reactor is blocked.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict
 from collections.abc import Callable

@@ -6,8 +6,6 @@ keeps up, it receives changes as they are applied. Otherwise it falls behind, an
 catches up by reading the history from its position.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Generator
 from math import inf

@@ -1,7 +1,5 @@
 """Reads entries from the WAL for a lagging follower, unless a snapshot is cheaper."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from twisted.logger import Logger

@@ -1,7 +1,5 @@
 """Holds a membership change at the leader until the disks that it needs have worked."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

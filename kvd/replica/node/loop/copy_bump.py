@@ -15,8 +15,6 @@ Following a leader would not be enough, and neither would a commit in the new te
 leader's first entry can commit without the bump, which a crash would then lose.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Paces the delivery of watch events against the applying of Raft entries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

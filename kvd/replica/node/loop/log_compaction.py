@@ -1,7 +1,5 @@
 """Discards Raft entries from memory and from the WAL once nobody needs them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Counts a member's Raft traffic, for ``/v2/stats`` and metrics."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Sequence

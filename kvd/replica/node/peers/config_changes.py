@@ -1,7 +1,5 @@
 """Proposes membership changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Decides whether to believe peers that say this member has lost its data."""
 
-from __future__ import annotations
-
 
 class DataLossDetector:
     """

@@ -1,7 +1,5 @@
 """Decides when a starting member is ready to serve clients."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred, succeed
 
 from kvd.store.membership.machine import ClusterMachine

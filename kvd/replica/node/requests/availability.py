@@ -15,8 +15,6 @@ has waited in a socket during a pause overwrites nothing, so it is still served.
 Limits that depend on the request itself, such as its size, are checked afterward.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 
 from kvd.errors import UnavailableReason

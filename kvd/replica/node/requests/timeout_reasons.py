@@ -1,7 +1,5 @@
 """Explains why a request timed out, as far as this member can tell."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from math import inf
 

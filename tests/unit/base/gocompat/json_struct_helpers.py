@@ -1,7 +1,5 @@
 """JSON documents with syntax errors or wrong types, which etcd rejects."""
 
-from __future__ import annotations
-
 # etcd 3.4.23 rejected each of these.
 MISTAKES = [
     b"",

@@ -1,7 +1,5 @@
 """Tests for parsing JSON the way Go unmarshals it into a struct."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for Go-compatible string handling, header parsing and chunked decoding."""
 
-from __future__ import annotations
-
 import contextlib
 import posixpath
 import string

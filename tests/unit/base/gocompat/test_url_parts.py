@@ -1,7 +1,5 @@
 """Tests for splitting the URLs in a member's record."""
 
-from __future__ import annotations
-
 from urllib.parse import urlsplit
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for URL comparison, and for peer URL validation against etcd 3.4.23's."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

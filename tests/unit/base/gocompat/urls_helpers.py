@@ -1,7 +1,5 @@
 """Valid and invalid member URLs."""
 
-from __future__ import annotations
-
 VALID_URLS = [
     ("http://a:1", "http://a:1"),
     ("HTTP://a:1", "http://a:1"),

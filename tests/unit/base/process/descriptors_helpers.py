@@ -1,7 +1,5 @@
 """A fake of the kernel's file descriptor limits."""
 
-from __future__ import annotations
-
 import resource
 
 from kvd.base.process.descriptors import (

@@ -1,7 +1,5 @@
 """Tests that freed memory is returned to the operating system."""
 
-from __future__ import annotations
-
 import platform
 import subprocess
 import sys

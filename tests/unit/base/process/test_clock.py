@@ -1,7 +1,5 @@
 """Tests for switching a reactor to a monotonic clock."""
 
-from __future__ import annotations
-
 import os
 import runpy
 import time

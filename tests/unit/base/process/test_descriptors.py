@@ -1,7 +1,5 @@
 """Tests for raising the file descriptor limit and dividing it among its uses."""
 
-from __future__ import annotations
-
 import resource
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for a member process's signals, garbage collector and exit status."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

@@ -1,7 +1,5 @@
 """Tests for the queue and thread between the server log and a destination."""
 
-from __future__ import annotations
-
 import time
 from threading import get_ident
 

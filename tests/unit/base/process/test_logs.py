@@ -1,7 +1,5 @@
 """Tests for the server log's levels, outputs and formats."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests that the watchdog terminates hung processes only. Each runs a subprocess."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

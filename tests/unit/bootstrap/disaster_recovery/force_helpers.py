@@ -1,7 +1,5 @@
 """Data directories and backups on which to force a new cluster."""
 
-from __future__ import annotations
-
 import os
 
 import attrs

@@ -1,7 +1,5 @@
 """``force-new-cluster`` on a member's data and on a backup, and when it must fail."""
 
-from __future__ import annotations
-
 import os
 import re
 from random import Random

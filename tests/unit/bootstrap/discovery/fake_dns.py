@@ -1,7 +1,5 @@
 """A fake DNS resolver with SRV and address records."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import fail, succeed
 
 from kvd.bootstrap.discovery.failures import LookupFailed, Unreachable

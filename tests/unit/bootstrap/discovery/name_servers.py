@@ -1,7 +1,5 @@
 """Name servers in memory, which the real resolver queries."""
 
-from __future__ import annotations
-
 import time
 
 import dns.flags

@@ -1,7 +1,5 @@
 """An in-memory discovery service with fault injection."""
 
-from __future__ import annotations
-
 import json
 from io import BytesIO
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A member service that bootstraps its cluster through discovery."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import attrs

@@ -1,7 +1,5 @@
 """Lookups of SRV targets and addresses: the search list, and faulty name servers."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.bootstrap.discovery import resolver

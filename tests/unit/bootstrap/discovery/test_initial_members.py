@@ -1,7 +1,5 @@
 """Finding the initial members from a discovery URL or a DNS domain."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed

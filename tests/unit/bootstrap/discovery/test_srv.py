@@ -1,7 +1,5 @@
 """Finding the initial members, including this one, in SRV records."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """The token discovery protocol, from one member's point of view."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectError, ConnectionLost

@@ -1,7 +1,5 @@
 """Redirects, limits and timeouts of discovery, against an in-memory web server."""
 
-from __future__ import annotations
-
 import pytest
 from treq.testing import RequestTraversalAgent
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed

@@ -1,7 +1,5 @@
 """Helpers that run kvctl in-process and capture its output."""
 
-from __future__ import annotations
-
 import io
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Runs kvctl commands against a fake transport with scripted responses."""
 
-from __future__ import annotations
-
 import io
 import json
 import shlex

@@ -1,7 +1,5 @@
 """Builders for v2 tree nodes."""
 
-from __future__ import annotations
-
 from kvd.cli.kvctl.apis.v2_keys import V2Node
 
 TIME = "2030-01-01T00:00:00Z"

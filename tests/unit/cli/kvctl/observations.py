@@ -1,7 +1,5 @@
 """Builders and fakes for member observations, which need no running cluster."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Tests for shell completion in bash, and in zsh and fish if they are installed."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

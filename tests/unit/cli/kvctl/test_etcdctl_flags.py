@@ -6,8 +6,6 @@ commit c34dc7ee0 of August 2026 (v3). The meaning of a command's flag is what it
 the requests or the output. ``tests/conformance`` compares the two programs themselves.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from contextlib import nullcontext

@@ -6,8 +6,6 @@ when that line runs. These tests read the source instead, which covers every bra
 They start at a handler, and follow each name to its definition in ``kvd.cli``.
 """
 
-from __future__ import annotations
-
 import ast
 from collections import defaultdict
 from functools import cache

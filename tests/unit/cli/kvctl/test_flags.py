@@ -1,7 +1,5 @@
 """Tests that kvctl understands the flag spellings of etcdctl 2 and 3."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.cli.kvctl.errors import CommandError

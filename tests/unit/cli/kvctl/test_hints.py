@@ -1,7 +1,5 @@
 """Tests for kvctl's error messages and the hints that follow them."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

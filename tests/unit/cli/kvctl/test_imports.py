@@ -1,7 +1,5 @@
 """Checks that simple kvctl commands avoid slow imports, so that they start quickly."""
 
-from __future__ import annotations
-
 import importlib
 import subprocess
 import sys

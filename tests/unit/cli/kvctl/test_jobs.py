@@ -1,7 +1,5 @@
 """Tests kvctl's thread pool, in processes of their own."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Checks that stored text cannot control a terminal, and reaches a pipe unchanged."""
 
-from __future__ import annotations
-
 import io
 import json
 from base64 import b64encode

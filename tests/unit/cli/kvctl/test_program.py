@@ -1,7 +1,5 @@
 """Tests for kvctl's version output, help, API selection and exit statuses."""
 
-from __future__ import annotations
-
 import codecs
 import io
 import shlex

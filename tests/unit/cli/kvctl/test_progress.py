@@ -1,7 +1,5 @@
 """Tests for the progress bar, which appears only on a terminal."""
 
-from __future__ import annotations
-
 import io
 
 from kvd.cli.kvctl.progress import progress_bar

@@ -1,7 +1,5 @@
 """Tests for the output of ``kvctl ls --tree``."""
 
-from __future__ import annotations
-
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.tree import draw_tree
 from tests.unit.cli.kvctl.nodes import directory, leaf, root

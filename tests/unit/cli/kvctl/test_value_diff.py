@@ -1,7 +1,5 @@
 """The differences between two versions of a value."""
 
-from __future__ import annotations
-
 import random
 import re
 

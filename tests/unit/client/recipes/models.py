@@ -6,8 +6,6 @@ with the member's keys. It shares no code with the recipes. A key that the opera
 deleted is exempt from exclusion, because its holder cannot know of that at once.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import count
 

@@ -9,8 +9,6 @@ A lease that expires hides a key that was left behind. In half of the trials, th
 therefore longer than the whole run. In the others, it is short enough to cause losses.
 """
 
-from __future__ import annotations
-
 import warnings
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """Observes and disturbs the requests between a client and an in-memory member."""
 
-from __future__ import annotations
-
 import json
 
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed

@@ -1,7 +1,5 @@
 """Tests that a client leaves a failed member quickly, and stays with a slow one."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

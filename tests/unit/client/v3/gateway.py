@@ -1,7 +1,5 @@
 """A fake JSON gateway for v3 client tests, in which the test controls each response."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 

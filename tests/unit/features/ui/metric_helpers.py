@@ -1,7 +1,5 @@
 """Test helper: an in-memory cluster whose members run the web UI's metric sampling."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from kvd.base.histogram import Peak

@@ -1,7 +1,5 @@
 """Test helper: a member's web UI on an in-memory client port."""
 
-from __future__ import annotations
-
 import json
 from urllib.parse import quote, urlencode
 

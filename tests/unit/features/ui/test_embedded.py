@@ -1,7 +1,5 @@
 """Tests for the web UI when it is mounted under a path prefix of another site."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.client_port import parse_responses

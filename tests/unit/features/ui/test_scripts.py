@@ -1,7 +1,5 @@
 """Tests for the structure of the web UI's scripts (``docs/design/web-ui.rst``)."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 

@@ -1,7 +1,5 @@
 """Tests for the web UI's vendored libraries, size budget and self-containment."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from hashlib import sha256

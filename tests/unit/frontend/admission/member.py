@@ -4,8 +4,6 @@ A real single-member cluster on a simulated reactor and disk, and clients for it
 The gRPC client is written by hand, because h2 is too slow for thousands of calls.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """A gRPC port with a few fake v3 methods, and an in-memory client for it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Fixtures for tests of gRPC calls: a port with a few methods of the v3 API."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.frontend.grpc.calls import GrpcPort

@@ -1,7 +1,5 @@
 """Fair scheduling of large and small responses on one connection."""
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

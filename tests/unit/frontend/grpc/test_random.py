@@ -1,7 +1,5 @@
 """Random client and service behavior causes no errors and leaks no state."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.defer import Deferred

@@ -2,8 +2,6 @@
 However requests are framed, one reactor iteration handles a bounded number of them.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.net.admission.scheduler import QUANTUM_SECONDS

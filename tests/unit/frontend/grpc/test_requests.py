@@ -1,7 +1,5 @@
 """Rejection of gRPC requests that would be expensive to parse."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests for HTTP/2 on the client port of a member that is still starting."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

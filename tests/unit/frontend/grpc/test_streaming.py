@@ -1,7 +1,5 @@
 """Streaming gRPC calls."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 

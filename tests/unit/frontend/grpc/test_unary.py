@@ -1,7 +1,5 @@
 """Unary gRPC calls: messages, errors, deadlines and cancellation."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure

@@ -1,7 +1,5 @@
 """Tests that password checks are limited in concurrency and queued fairly."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 

@@ -1,7 +1,5 @@
 """Helpers that set up v2 users and roles on a test port, with a precomputed hash."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 

@@ -1,7 +1,5 @@
 """Member IDs for the tests of the v2 members API."""
 
-from __future__ import annotations
-
 # An invalid ID is echoed unchanged, and a valid one in canonical form.
 IDS = [
     ("xyz", "xyz"),

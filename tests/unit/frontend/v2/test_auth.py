@@ -2,8 +2,6 @@
 ``/v2/auth`` and v2 permission checks. The conformance tests compare them with etcd.
 """
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Cross-origin requests from an operator's browser cannot write or use its login."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 import pytest

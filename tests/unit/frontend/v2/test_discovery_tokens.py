@@ -1,7 +1,5 @@
 """``/new``, which creates tokens when a member acts as a discovery service."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

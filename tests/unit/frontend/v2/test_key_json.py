@@ -1,7 +1,5 @@
 """Go-compatible JSON rendering, compared with a slow reference implementation."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 

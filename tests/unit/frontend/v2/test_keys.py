@@ -1,7 +1,5 @@
 """``/v2/keys``: operation dispatch, response headers and error statuses."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Membership changes via ``/v2/members``: the proposals and the responses."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 

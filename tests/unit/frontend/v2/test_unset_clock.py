@@ -1,7 +1,5 @@
 """v2 writes at a member whose system clock has not been set."""
 
-from __future__ import annotations
-
 import json
 
 from tests.support.client_port import NOW_NS

@@ -1,7 +1,5 @@
 """v2 watches over HTTP: immediate headers, chunked events, and slow or lost clients."""
 
-from __future__ import annotations
-
 import gc
 import io
 import json

@@ -1,7 +1,5 @@
 """A bbolt database reader that is independent of kvd's writer."""
 
-from __future__ import annotations
-
 import struct
 
 PAGE = 4096

@@ -1,7 +1,5 @@
 """A minimal fake of the KV, Lease and Watch services, for lock and election tests."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred, succeed
 
 from kvd.frontend.v3.calls import Rpc

@@ -7,8 +7,6 @@ transactions are covered in ``test_key_validation.py``. A reactor iteration is m
 in executed lines of Python rather than time.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 

@@ -1,7 +1,5 @@
 """Tests that a call starts and ends in the same way over gRPC and the JSON gateway."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred
 

@@ -1,7 +1,5 @@
 """Large v3 responses reserve memory, and release it however they end."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

@@ -1,7 +1,5 @@
 """A slow or waiting read does not keep a compaction from freeing memory."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

@@ -1,7 +1,5 @@
 """A call that stays open does not retain the padding of its request."""
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -1,7 +1,5 @@
 """gRPC deadlines, which share one timer."""
 
-from __future__ import annotations
-
 import tracemalloc
 import weakref
 

@@ -1,7 +1,5 @@
 """Klein applications behind kvd's own listener."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from types import CellType

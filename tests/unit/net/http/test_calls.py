@@ -1,7 +1,5 @@
 """Tests for in-process requests, including cancellation during the response."""
 
-from __future__ import annotations
-
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import Call, CallRequest, split_header_lines
 from tests.unit.frontend.v2.accounts import basic_auth_header, enable_auth

@@ -1,7 +1,5 @@
 """Tests for HTTP/1 connections: pipelining, limits, timeouts and shutdown."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import INegotiated

@@ -1,7 +1,5 @@
 """Tests for evicting connections when a port reaches its connection limit."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.net.admission.scheduler import QUANTUM_SECONDS

@@ -1,7 +1,5 @@
 """Tests that responses which echo client input do not block the reactor."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -5,8 +5,6 @@ Each case fills the largest allowed request with the worst input for one code pa
 requests go through a complete port, so slowness is detected wherever it occurs.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Callable
 from typing import Self

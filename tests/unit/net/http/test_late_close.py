@@ -1,7 +1,5 @@
 """Tests that an HTTP/1 client which closes long after its request has given up."""
 
-from __future__ import annotations
-
 import pytest
 
 

@@ -1,7 +1,5 @@
 """Tests that each client-visible limit behaves as the documentation describes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

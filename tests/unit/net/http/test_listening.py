@@ -1,7 +1,5 @@
 """Tests for the listening socket when the process runs out of file descriptors."""
 
-from __future__ import annotations
-
 import errno
 
 from twisted.internet import tcp

@@ -1,7 +1,5 @@
 """Tests for parsing large forms over several reactor iterations."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Tests that responses rendered incrementally are complete and consistent."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

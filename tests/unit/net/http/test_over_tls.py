@@ -1,7 +1,5 @@
 """Tests for how HTTP connections close when they use real TLS."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.protocol import Factory, Protocol
 

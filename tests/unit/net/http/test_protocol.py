@@ -1,7 +1,5 @@
 """Table-driven tests of etcd's HTTP behavior: framing, CORS, paths and errors."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.frontend.admin.versions import SERVER_VERSION

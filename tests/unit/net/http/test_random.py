@@ -1,7 +1,5 @@
 """Property tests: responses do not depend on how the input is split into reads."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import h11

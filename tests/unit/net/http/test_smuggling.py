@@ -1,7 +1,5 @@
 """Tests against request smuggling, where two parsers disagree about a request's end."""
 
-from __future__ import annotations
-
 import pytest
 
 HEAD = (

@@ -1,7 +1,5 @@
 """HTTP/1 clients that do not finish their requests or do not read their responses."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """An HTTP/2 test client based on the h2 library, connected to an in-memory port."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from h2 import events

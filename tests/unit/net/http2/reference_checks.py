@@ -1,7 +1,5 @@
 """Adapters that feed the same bytes to kvd's frame layer and to the h2 library."""
 
-from __future__ import annotations
-
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.exceptions import ProtocolError

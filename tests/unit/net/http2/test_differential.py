@@ -1,7 +1,5 @@
 """Tests that kvd's frame layer and the h2 library accept the same random frames."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

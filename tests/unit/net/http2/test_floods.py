@@ -1,7 +1,5 @@
 """Tests for the limits on HTTP/2 clients that flood the server or do not read."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that compare the HPACK decoder with the hpack library."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the port's HTTP routes when they are requested over HTTP/2."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the port's limits and timeouts on HTTP/2 connections."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

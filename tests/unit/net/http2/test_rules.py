@@ -1,7 +1,5 @@
 """Tests each rule of RFC 9113, and the error that a violation must produce."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.net.http2 import frames

@@ -1,7 +1,5 @@
 """Helpers for raw HTTP/2 frames, including ones that no library would send."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from hpack import Encoder

@@ -1,7 +1,5 @@
 """A poll set on fake sockets, with a fake poller and reactor."""
 
-from __future__ import annotations
-
 from errno import ENOSPC, EWOULDBLOCK
 
 from twisted.internet.protocol import Protocol

@@ -1,7 +1,5 @@
 """Tests for opening listeners and client endpoints from URLs."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 

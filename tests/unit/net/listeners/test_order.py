@@ -1,7 +1,5 @@
 """Property test: each connection in a poll set delivers all its bytes in order."""
 
-from __future__ import annotations
-
 from errno import ECONNRESET
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Tests for ``PollSet`` and its TCP transport, using fake sockets."""
 
-from __future__ import annotations
-
 from errno import ECONNRESET, EPIPE
 from socket import IPPROTO_TCP, TCP_NODELAY
 

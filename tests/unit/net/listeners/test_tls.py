@@ -1,7 +1,5 @@
 """Tests for setting up a member's TLS from its configuration."""
 
-from __future__ import annotations
-
 import stat
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Test certificates, and in-memory TLS connections between two ports."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from functools import cached_property
 

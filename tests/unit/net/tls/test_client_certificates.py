@@ -1,7 +1,5 @@
 """Tests which client certificates are accepted, and what is logged."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import attrs

@@ -1,7 +1,5 @@
 """Tests for the certificates that ``kvctl certificates`` generates."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

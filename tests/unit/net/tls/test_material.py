@@ -1,7 +1,5 @@
 """Tests that invalid TLS files are reported with their option, path and reason."""
 
-from __future__ import annotations
-
 import base64
 import random
 import re

@@ -1,7 +1,5 @@
 """Tests that open connections end when their certificates are no longer trusted."""
 
-from __future__ import annotations
-
 import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from twisted.internet.task import Clock

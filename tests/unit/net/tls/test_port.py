@@ -1,7 +1,5 @@
 """Tests for a port's TLS: name checks, limits, versions, sessions and reloading."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Tests for reloading changed TLS files and for expiry warnings."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

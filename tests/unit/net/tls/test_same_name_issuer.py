@@ -1,7 +1,5 @@
 """Tests for certificates named like their CA, as home-made ones often are."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import attrs

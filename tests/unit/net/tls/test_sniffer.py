@@ -1,7 +1,5 @@
 """Tests for accepting plaintext and TLS connections on one port."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.protocol import Factory
 from twisted.internet.task import Clock

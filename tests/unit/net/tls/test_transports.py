@@ -1,7 +1,5 @@
 """Tests for the TLS transport and its fast path, however the input is split."""
 
-from __future__ import annotations
-
 import os
 import random
 import weakref

@@ -1,7 +1,5 @@
 """Fixtures that apply Raft entries to the state machines without running a member."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.raft.messages import ConfigChange, ConfigChangeKind, Entry, EntryKind

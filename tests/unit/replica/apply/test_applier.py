@@ -1,7 +1,5 @@
 """The applier: exactly-once apply, determinism, errors and snapshots."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

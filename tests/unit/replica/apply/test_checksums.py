@@ -1,7 +1,5 @@
 """State checksums, and their exchange through the Raft log."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """The encodings of the request envelope and of snapshot frames."""
 
-from __future__ import annotations
-
 import struct
 from contextlib import suppress
 from zlib import crc32

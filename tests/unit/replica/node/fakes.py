@@ -1,7 +1,5 @@
 """An in-memory disk, network and cluster for node tests, driven by a fake clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred, succeed

@@ -1,7 +1,5 @@
 """A fake disk with power failures, a manually driven worker, and a storage fixture."""
 
-from __future__ import annotations
-
 import errno
 from collections import deque
 from random import Random

@@ -1,7 +1,5 @@
 """etcd data directories are recognized, rejected and left unchanged."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.errors import StorageError

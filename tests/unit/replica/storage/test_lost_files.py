@@ -1,7 +1,5 @@
 """Storage does without the files that it does not need, and reports the others."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

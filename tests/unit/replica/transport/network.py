@@ -1,7 +1,5 @@
 """An in-memory network on a fake clock, with TCP-like buffering and failures."""
 
-from __future__ import annotations
-
 from twisted.internet import error
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred, fail, succeed

@@ -1,7 +1,5 @@
 """Messages on an outbound TCP connection are written directly to the socket."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

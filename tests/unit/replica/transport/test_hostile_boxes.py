@@ -1,7 +1,5 @@
 """No input on the peer port can block the reactor for long."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """Loads a configuration, and lists options that depend on each other."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.errors import ConfigError

@@ -1,7 +1,5 @@
 """A member that listens on 0.0.0.0 advertises the default route's address."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

@@ -1,7 +1,5 @@
 """Parsing the YAML configuration file."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings, strategies
 

@@ -1,7 +1,5 @@
 """Parsing and validating the discovery options."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

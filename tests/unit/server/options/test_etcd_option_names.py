@@ -5,8 +5,6 @@ The flags are those of 3.4.45, 3.5.33, 3.6.14 and 3.7.1. Most dropped their
 ``experimental-`` prefix in 3.6, and 3.7 accepts only the new names.
 """
 
-from __future__ import annotations
-
 import json
 import re
 

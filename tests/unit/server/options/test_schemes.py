@@ -1,7 +1,5 @@
 """Validating the TLS options against http and https URLs."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.config import Config

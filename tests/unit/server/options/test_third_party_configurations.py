@@ -5,8 +5,6 @@ Each one is reconstructed from the options that it uses, as flags, environment v
 or a file.
 """
 
-from __future__ import annotations
-
 import shlex
 
 import attrs

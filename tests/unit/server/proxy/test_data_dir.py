@@ -1,7 +1,5 @@
 """The proxy's data directory and its file of peer URLs."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """JSON that the proxy reads."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.server.proxy.documents import (

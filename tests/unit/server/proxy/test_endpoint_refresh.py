@@ -1,7 +1,5 @@
 """Refreshing the proxy's endpoints from the cluster's member list."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 

@@ -1,7 +1,5 @@
 """The order in which a proxy tries members, and how it skips failed ones."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from kvd.server.proxy.endpoints import Upstreams

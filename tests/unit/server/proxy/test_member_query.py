@@ -1,7 +1,5 @@
 """Fetching the member list from kvd peers and from etcd peers."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 

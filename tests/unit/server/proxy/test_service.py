@@ -1,7 +1,5 @@
 """The proxy service, with a fake reactor, disk and worker thread."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

@@ -1,7 +1,5 @@
 """Forwarding of TCP connections, over fake transports."""
 
-from __future__ import annotations
-
 import socket
 from types import SimpleNamespace
 

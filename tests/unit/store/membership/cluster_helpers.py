@@ -1,7 +1,5 @@
 """Builds membership state machines, and applies changes to them."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

@@ -1,7 +1,5 @@
 """The membership state machine: records, rejections, IDs and emulated v2 writes."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 from hypothesis import given, settings

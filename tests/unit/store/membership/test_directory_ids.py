@@ -1,7 +1,5 @@
 """Tracking members' data directory IDs, and deciding who may bootstrap."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

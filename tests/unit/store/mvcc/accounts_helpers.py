@@ -1,7 +1,5 @@
 """A v3 store with authentication enabled."""
 
-from __future__ import annotations
-
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.protobuf import messages as pb
 

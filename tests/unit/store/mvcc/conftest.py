@@ -1,7 +1,5 @@
 """A convenience wrapper for the v3 state machine, and a simple reference model."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import pytest

@@ -5,8 +5,6 @@ A function in ``READS`` takes a :class:`Workload`, and returns the steps of a re
 has not started yet, and the value that they must return.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 

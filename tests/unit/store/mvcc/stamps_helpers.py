@@ -1,7 +1,5 @@
 """A v3 store whose entries have times and users, and listings of its changes."""
 
-from __future__ import annotations
-
 from kvd.store.membership.feature_level import STAMPS
 from kvd.store.mvcc.records import key_of, mod_revision_of
 from kvd.store.protobuf import messages as pb

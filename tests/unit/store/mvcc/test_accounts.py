@@ -1,7 +1,5 @@
 """Users and roles of the v3 API, and what they allow."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Reporting v3 revisions and lease expirations to observers."""
 
-from __future__ import annotations
-
 from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import is_deletion

@@ -1,7 +1,5 @@
 """Compacted history is freed incrementally, and the progress is never observable."""
 
-from __future__ import annotations
-
 import itertools
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """How much of the history watchers read when they catch up."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """The interval tree, compared with a linear search."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The user who was granted a lease can always use it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.errors import StorageError

@@ -1,7 +1,5 @@
 """The v3 state machine: requests, alarms, snapshots and replaced stores."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

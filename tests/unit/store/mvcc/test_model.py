@@ -1,7 +1,5 @@
 """Random v3 histories, compared with a model that copies the state per revision."""
 
-from __future__ import annotations
-
 import itertools
 
 import google_crc32c

@@ -1,7 +1,5 @@
 """Range requests, compared with filtering, sorting and truncating a list."""
 
-from __future__ import annotations
-
 import itertools
 import tracemalloc
 from random import Random

@@ -1,7 +1,5 @@
 """A read-only transaction sees one revision, whatever happens between its steps."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

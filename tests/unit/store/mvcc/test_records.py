@@ -1,7 +1,5 @@
 """The hand-written record encoding, compared with protobuf's."""
 
-from __future__ import annotations
-
 from hypothesis import example, given
 from hypothesis import strategies as st
 

@@ -4,8 +4,6 @@ Long reads beside writes and compactions.
 No step size is patched, because that would have no effect on the native build.
 """
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

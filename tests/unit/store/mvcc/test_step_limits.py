@@ -5,8 +5,6 @@ These tests use 50,000 keys and a fifth of the reactor iteration limit, which is
 to detect any step that visits every key.
 """
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """Long operations yield regularly, even when they produce little output."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.base.sorted_map import SortedMap

@@ -1,7 +1,5 @@
 """v3 transactions: comparisons, validation, ordering and resulting state."""
 
-from __future__ import annotations
-
 import operator
 
 import pytest

@@ -1,7 +1,5 @@
 """Which changes v3 watchers receive, and when."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.errors import WatchersFailed

@@ -1,7 +1,5 @@
 """Helpers for tests of v3 watchers."""
 
-from __future__ import annotations
-
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.protobuf import messages as pb

@@ -1,7 +1,5 @@
 """A convenience wrapper for the v2 state machine that records its commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import pytest

@@ -1,7 +1,5 @@
 """The v2 auth state machine: etcd's rules for users, roles and enabling auth."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 from hypothesis import given, settings

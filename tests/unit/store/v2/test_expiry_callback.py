@@ -1,7 +1,5 @@
 """The callback for expired nodes, which the audit log uses."""
 
-from __future__ import annotations
-
 
 def test_expired_nodes_trigger_the_expiry_callback(subject):
     observed = []

@@ -1,7 +1,5 @@
 """Event histories of non-default sizes, and how snapshots preserve them."""
 
-from __future__ import annotations
-
 import tracemalloc
 from itertools import product
 

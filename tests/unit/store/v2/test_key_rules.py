@@ -1,7 +1,5 @@
 """The rules for v2 keys. Each check is also shown to catch an injected bug."""
 
-from __future__ import annotations
-
 import itertools
 import time
 

@@ -1,7 +1,5 @@
 """The v2 store, compared with a simple model: a flat dict and a list of watches."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

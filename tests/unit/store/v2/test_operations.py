@@ -1,7 +1,5 @@
 """The operations of the v2 keys API, with one rule per test."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 import pytest

@@ -1,7 +1,5 @@
 """The v2 tree's data structures and snapshot encoding."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from collections import Counter

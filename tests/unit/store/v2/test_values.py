@@ -1,7 +1,5 @@
 """Encoding of v2 commands, expiration times and text, including malformed input."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st

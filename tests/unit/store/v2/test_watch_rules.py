@@ -2,8 +2,6 @@
 The rules for v2 watches. Each check is also shown to catch an injected bug.
 """
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 

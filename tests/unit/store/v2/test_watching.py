@@ -1,7 +1,5 @@
 """How v2 watches match live events and history events."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.store.state_machine import run_to_completion

@@ -1,7 +1,5 @@
 """Tests each fault of the in-memory cluster from a client's point of view."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.web.client import Agent
 

@@ -1,7 +1,5 @@
 """Closing an in-memory member warns about resources that the test left open."""
 
-from __future__ import annotations
-
 import warnings
 
 import pytest

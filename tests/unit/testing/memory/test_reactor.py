@@ -1,7 +1,5 @@
 """Tests the in-memory reactor's TCP support for applications."""
 
-from __future__ import annotations
-
 from io import BytesIO
 
 import pytest

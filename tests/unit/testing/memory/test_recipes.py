@@ -1,7 +1,5 @@
 """Tests the client's recipes against in-memory members with virtual time."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

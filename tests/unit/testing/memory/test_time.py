@@ -1,7 +1,5 @@
 """Tests advancing virtual time, and the diagnostics for hangs and infinite loops."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

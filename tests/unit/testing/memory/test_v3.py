@@ -1,7 +1,5 @@
 """In-memory members serve the v3 API."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 from tests.support.sizes import sized

@@ -1,7 +1,5 @@
 """Runs ``kvctl du``, and prints its report."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

@@ -8,8 +8,6 @@ When the walk leaves a node, the difference to the current totals is the node's 
 The totals only grow, so a node that is light by then can be forgotten.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from itertools import chain

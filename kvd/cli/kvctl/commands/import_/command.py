@@ -1,7 +1,5 @@
 """``kvctl import``: writes the keys in an export file to a cluster."""
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Writes the records of an export file to a store, idempotently."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections import Counter

@@ -6,8 +6,6 @@ superseded changes it can skip. It therefore catches up even with a source that 
 faster than the target responds (``docs/design/v3-store.rst``).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any, Final, cast
 

@@ -1,7 +1,5 @@
 """Compares the source and target of a migration, and batches the writes needed."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from hashlib import blake2b
 from typing import Final

@@ -4,8 +4,6 @@ Coordinates the migration of the v2 and v3 stores: checks, switchover and progre
 The *switchover* is the final phase, in which clients stop writing to the source.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

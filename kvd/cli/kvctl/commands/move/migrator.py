@@ -1,7 +1,5 @@
 """Copies one store's keys to a target, and keeps them in sync until writes stop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Stops a migration that would copy protected keys to a cluster that is open."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from http import HTTPStatus
 

@@ -1,7 +1,5 @@
 """Selects the stores that ``kvctl move`` migrates, and rejects a partial selection."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from http import HTTPStatus
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Decides when the clients of a migrated store can stop writing, and what to compa
 Nothing here sends a request or reads a clock. ``migrator`` reports what it has seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum, auto
 from math import inf

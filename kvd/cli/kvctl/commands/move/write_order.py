@@ -4,8 +4,6 @@ Plans writes so that the target's keys are created and modified in the source's 
 This is for target clusters that cannot import revisions (``docs/design/v3-store.rst``).
 """
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ variable. Text that spells neither kind, such as ``auto``, is simply not equal.
 
 # ruff: noqa: ANN401 -- a template passes arbitrary values
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Callable, Iterator

@@ -10,8 +10,6 @@ adds the others by bisection. A failure that has another cause leaves no baselin
 nothing is skipped for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import chain, islice

@@ -5,8 +5,6 @@ The watches only say when to read again. A copy that they kept up to date could 
 revisions of two prefixes, and could miss a restore.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Decides when ``kvctl render --watch`` starts a pass, and waits for that time."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -1,7 +1,5 @@
 """``kvctl user``, ``role`` and ``auth``: manage v2 users, roles and authentication."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """``kvctl user``, ``role`` and ``auth``: manage v3 users and roles."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """``kvctl endpoint health``: checks each given endpoint, as etcdctl 3 does."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import Final, NamedTuple

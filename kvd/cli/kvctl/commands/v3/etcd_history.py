@@ -1,7 +1,5 @@
 """Finds a key's changes with the calls that etcd has, without times or users."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The ``kvctl lease`` commands."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The commands that make a full store writable again: ``compaction`` and ``alarm``."""
 
-from __future__ import annotations
-
 from kvd.cli.kvctl.apis.gateway import Message, connect_gateway
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.commands.v3.keys import print_response

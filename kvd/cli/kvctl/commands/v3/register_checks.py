@@ -1,7 +1,5 @@
 """The health checks of ``kvctl register``: a connection, or a shell command."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from collections.abc import Mapping

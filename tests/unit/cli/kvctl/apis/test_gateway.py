@@ -1,7 +1,5 @@
 """Tests for kvctl's v3 gateway client: tokens, errors and retries."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the hint about the other API sends no request that would be denied."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.cli.kvctl.apis.other_api import missing_key_hint

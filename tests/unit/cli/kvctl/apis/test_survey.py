@@ -1,7 +1,5 @@
 """Tests for discovering a cluster's members from any reachable endpoint."""
 
-from __future__ import annotations
-
 import json
 from itertools import cycle
 

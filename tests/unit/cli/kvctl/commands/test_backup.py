@@ -1,7 +1,5 @@
 """Tests for the messages of ``kvctl backup``."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.cli.kvctl.fake_transport import run

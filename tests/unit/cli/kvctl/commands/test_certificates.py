@@ -1,7 +1,5 @@
 """Tests for ``kvctl certificates``, which generates a CA and certificates."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the requests, files and messages of ``kvctl export``."""
 
-from __future__ import annotations
-
 import json
 import os
 

@@ -1,7 +1,5 @@
 """Tests for the pages, leases and retries of ``kvctl export`` with v3 keys."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for the effects and messages of ``kvctl import``."""
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Export files as editors and shells save them, and input that is far too large."""
 
-from __future__ import annotations
-
 import io
 import json
 

@@ -1,7 +1,5 @@
 """Tests for ``kvctl top``, using fake member observations."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

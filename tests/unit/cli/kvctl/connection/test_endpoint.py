@@ -1,7 +1,5 @@
 """Tests for kvctl's endpoint URLs and request paths."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.cli.kvctl.apis.v2_keys import escape_path

@@ -1,7 +1,5 @@
 """Tests for endpoint failover and endpoint discovery in kvctl."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

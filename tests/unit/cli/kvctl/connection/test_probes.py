@@ -1,7 +1,5 @@
 """Tests that kvctl sends its requests only to a member that can serve them."""
 
-from __future__ import annotations
-
 from threading import Event
 
 import pytest

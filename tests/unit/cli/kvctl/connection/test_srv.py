@@ -1,7 +1,5 @@
 """Endpoints from a domain's SRV records."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Tests which servers kvctl trusts, and its error messages about TLS."""
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Tests for kvctl's HTTP transport. Integration tests cover it with real members."""
 
-from __future__ import annotations
-
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

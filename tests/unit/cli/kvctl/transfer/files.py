@@ -1,7 +1,5 @@
 """Builds export files, and runs export and import against an in-memory member."""
 
-from __future__ import annotations
-
 import json
 import shlex
 

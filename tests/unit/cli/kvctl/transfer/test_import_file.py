@@ -1,7 +1,5 @@
 """Tests for validating an export file before anything is imported."""
 
-from __future__ import annotations
-
 from io import StringIO
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for encoding and decoding the lines of an export file."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """No transaction blocks the reactor, however its work is divided among operations."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

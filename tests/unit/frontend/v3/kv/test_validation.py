@@ -1,7 +1,5 @@
 """Validation of KV requests, including duplicate keys checked against a slow model."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

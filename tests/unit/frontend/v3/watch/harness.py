@@ -1,7 +1,5 @@
 """The v3 Watch service on a real store, for tests."""
 
-from __future__ import annotations
-
 from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.watch.service import Watches
 from kvd.store.mvcc import rpc_errors

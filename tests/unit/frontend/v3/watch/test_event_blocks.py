@@ -1,7 +1,5 @@
 """Watchers share the encoding of a large revision, within the memory budget."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.frontend.v3.watch import responses

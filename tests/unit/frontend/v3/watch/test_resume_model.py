@@ -1,7 +1,5 @@
 """Resumed watches deliver what a plain scan of the history finds."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

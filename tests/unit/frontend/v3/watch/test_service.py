@@ -1,7 +1,5 @@
 """v3 watches: event delivery, ordering, progress notifications and resource use."""
 
-from __future__ import annotations
-
 import tracemalloc
 from itertools import product
 

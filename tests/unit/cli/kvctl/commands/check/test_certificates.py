@@ -1,7 +1,5 @@
 """Tests for ``kvctl check`` on certificates in files, handshakes and metrics."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

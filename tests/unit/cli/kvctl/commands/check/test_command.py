@@ -1,7 +1,5 @@
 """Tests for ``kvctl check`` without a running member."""
 
-from __future__ import annotations
-
 import json
 import socket
 from types import SimpleNamespace

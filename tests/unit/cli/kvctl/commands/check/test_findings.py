@@ -1,7 +1,5 @@
 """Tests for the output formats and exit status of ``kvctl check``."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

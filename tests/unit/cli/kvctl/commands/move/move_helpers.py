@@ -1,7 +1,5 @@
 """Slows down the reads of a migration."""
 
-from __future__ import annotations
-
 from twisted.internet.task import deferLater
 
 

@@ -1,7 +1,5 @@
 """Tests for copying v2 and v3 users and roles during ``kvctl move``."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

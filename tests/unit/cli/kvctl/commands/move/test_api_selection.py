@@ -1,7 +1,5 @@
 """Tests which APIs ``kvctl move`` migrates if a cluster does not serve one."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import fail
 

@@ -1,7 +1,5 @@
 """The flags of ``kvctl move``."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.cli.kvctl.commands.move.command import check_reachable

@@ -1,7 +1,5 @@
 """Tests for key comparison and write batching in ``kvctl move``."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.cli.kvctl.commands.move.comparison import (

@@ -1,7 +1,5 @@
 """``kvctl move`` fails rather than leave hidden keys behind or open protected ones."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import fail
 

@@ -1,7 +1,5 @@
 """Tests the comparison of users and roles during ``kvctl move``."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.cli.kvctl.commands.move.command import _run_migration

@@ -1,7 +1,5 @@
 """Tests for ``kvctl move`` with concurrent writes, failures and unusual keys."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from random import Random
 

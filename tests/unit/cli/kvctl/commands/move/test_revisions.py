@@ -1,7 +1,5 @@
 """Tests for revisions after a migration, on targets with and without import support."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from random import Random
 

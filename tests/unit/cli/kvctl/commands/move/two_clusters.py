@@ -1,7 +1,5 @@
 """Two in-memory clusters with separate clocks, for migration tests."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 

@@ -1,7 +1,5 @@
 """``kvctl render --watch``, on the simulated clock of an in-memory member."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from types import SimpleNamespace

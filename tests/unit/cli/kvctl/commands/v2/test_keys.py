@@ -1,7 +1,5 @@
 """Tests for the requests and output of the v2 key commands."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.cli.kvctl.apis.v2_keys import KeysResponse, V2Node, response_json

@@ -1,7 +1,5 @@
 """Tests for the responses that ``kvctl endpoint health`` accepts as healthy."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvd.cli.kvctl.connection.transport import BlockingTransport

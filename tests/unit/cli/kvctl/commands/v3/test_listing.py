@@ -1,7 +1,5 @@
 """Tests for the paginated reads and trees of ``kvctl --api 3 ls``."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from bisect import bisect_left
 from types import SimpleNamespace

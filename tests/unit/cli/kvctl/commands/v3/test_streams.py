@@ -2,8 +2,6 @@
 Tests for watch, lease keep-alive and guarded put when the gateway drops connections.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from http.server import BaseHTTPRequestHandler, HTTPServer
