@@ -11,6 +11,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, cast
 
+from kvd.base.utf8 import to_text
+
 DEPTH_MAX = 64
 """Maximum nesting depth of arrays and objects."""
 
@@ -83,7 +85,7 @@ def _parse_with_remainder(data: bytes) -> tuple[object, str]:
         depth += 1 if bracket[0] in b"[{" else -1
         if depth > DEPTH_MAX:
             raise BadDocumentError("the JSON document is nested too deeply")
-    text = data.decode("utf-8", "surrogateescape").lstrip(_BLANKS)
+    text = to_text(data).lstrip(_BLANKS)
     try:
         document, end = _READER.raw_decode(text)
     except ValueError as error:

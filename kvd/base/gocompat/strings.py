@@ -4,6 +4,8 @@ import re
 from binascii import a2b_qp
 from typing import Final, NamedTuple
 
+from kvd.base.utf8 import to_text
+
 _PERCENT = ord("%")
 _QUOTED_PRINTABLE = bytes.maketrans(b"%", b"=")
 _BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
@@ -114,7 +116,7 @@ def escape_path(path: bytes) -> str:
 def quote(data: bytes) -> str:
     """Quote a string like Go's ``strconv.Quote``."""
     out = []
-    for char in data.decode("utf-8", "surrogateescape"):
+    for char in to_text(data):
         point = ord(char)
         if 0xDC80 <= point <= 0xDCFF:
             out.append(f"\\x{point - 0xDC00:02x}")

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from kvd.base.utf8 import to_text
 from kvd.errors import Cause
 from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http.json_text import (
@@ -89,7 +90,7 @@ def _node_json(node: NodeView, now_ns: int) -> str:
     # Fast path for a key without a TTL.
     if data is not None and node.expiration_ns is None:
         if isinstance(data, bytes):
-            value = data.decode("utf-8", "surrogateescape")
+            value = to_text(data)
         else:
             value = str(data, "utf-8", "surrogateescape")
         return (

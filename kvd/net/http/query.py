@@ -3,6 +3,7 @@
 from typing import Final
 
 from kvd.base.gocompat import strings
+from kvd.base.utf8 import to_bytes, to_text
 from kvd.errors import ErrorCode, Incident, RequestError
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import Request
@@ -57,7 +58,7 @@ def body_field_names(request: Request) -> list[bytes]:
 
 def parse_query_into(fields: dict[bytes, bytes], query: str) -> str:
     """Parse a query string into ``fields``, like :func:`parse_form_into`."""
-    return parse_form_into(fields, query.encode("utf-8", "surrogateescape"))
+    return parse_form_into(fields, to_bytes(query))
 
 
 def parse_form_into(fields: dict[bytes, bytes], data: bytes) -> str:
@@ -108,9 +109,5 @@ def query_values_by_name(query: str) -> dict[str, list[str]]:
         fields: dict[bytes, bytes] = {}
         parse_query_into(fields, field)
         for name, value in fields.items():
-            values.setdefault(_decode_text(name), []).append(_decode_text(value))
+            values.setdefault(to_text(name), []).append(to_text(value))
     return values
-
-
-def _decode_text(data: bytes) -> str:
-    return data.decode("utf-8", "surrogateescape")

@@ -5,6 +5,7 @@ from html import escape
 from typing import ClassVar, Final, NamedTuple
 
 from kvd.base.gocompat import strings
+from kvd.base.utf8 import to_bytes, to_text
 from kvd.base.value_class import ValueClass
 from kvd.net.http.headers import (
     BAD_REQUEST,
@@ -142,8 +143,8 @@ def parse_request_line(line: bytes, *, first: bool) -> RequestLine:
         )
     return RequestLine(
         method,
-        path.decode("utf-8", "surrogateescape"),
-        query.decode("utf-8", "surrogateescape"),
+        to_text(path),
+        to_text(query),
         version[2] == b"0",
         False,
         host,
@@ -215,7 +216,7 @@ def redirect(path: bytes, query: str, prefix: bytes = b"") -> Redirect | None:
         raise BadRequestError(HEADERS_TOO_LARGE)
     raw = prefix + strings.escape_path(strings.clean_path(path)).encode("ascii")
     if query:
-        raw += b"?" + query.encode("utf-8", "surrogateescape")
+        raw += b"?" + to_bytes(query)
     text = raw.decode("latin-1")
     # Go escapes quotes in HTML as decimal character references.
     shown = escape(text).replace("&quot;", "&#34;").replace("&#x27;", "&#39;")

@@ -4,6 +4,7 @@ import struct
 from collections.abc import Iterator
 from zlib import crc32
 
+from kvd.base.utf8 import to_bytes
 from kvd.store.state_machine import ChecksumSteps
 from kvd.store.v2.tree import Directory, Node, expand_directory_chain
 
@@ -29,7 +30,7 @@ def compute_checksum(index: int, root: Directory) -> ChecksumSteps:
     while stack:
         path, children = stack.pop()
         for name, node in children:
-            path_crc = crc32(name.encode("utf-8", "surrogateescape"), path)
+            path_crc = crc32(to_bytes(name), path)
             if isinstance(node, Directory):
                 total += (path_crc + 1) * (crc32(_encode_directory(node)) + 1)
                 stack.append((crc32(b"/", path_crc), _iter_children(node)))

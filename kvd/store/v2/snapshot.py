@@ -22,6 +22,7 @@ from itertools import chain
 
 import attrs
 
+from kvd.base.utf8 import to_text
 from kvd.errors import StorageError
 from kvd.store.state_machine import ChunkReader, RestoreSteps
 from kvd.store.v2.expiry import ExpiryIndex
@@ -325,7 +326,7 @@ class _NodeReader(ChunkReader):
             end = body_at + body_size
         self.at = end
         data = self.data
-        name = data[at:body_at].decode("utf-8", "surrogateescape")
+        name = to_text(data[at:body_at])
         return flags, name, data[body_at:end]
 
     def read_event_node(self) -> tuple[int, str, File]:

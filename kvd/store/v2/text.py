@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from kvd.base.utf8 import to_bytes
+
 type Value = bytes | memoryview
 """The value of a v2 key. A long one is a memoryview, to avoid copying it."""
 
@@ -30,7 +32,7 @@ def encode_text(text: str) -> bytes:
     A lone surrogate that does not represent an escaped byte is encoded as three bytes.
     """
     try:
-        return text.encode("utf-8", "surrogateescape")
+        return to_bytes(text)
     except UnicodeEncodeError:
         return b"".join(
             letter.encode(

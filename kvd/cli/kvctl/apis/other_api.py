@@ -6,7 +6,8 @@ The two APIs have separate keyspaces.
 
 import shlex
 
-from kvd.cli.kvctl.apis.gateway import BlockingGatewayClient, as_bytes, prefix_range_end
+from kvd.base.utf8 import to_bytes
+from kvd.cli.kvctl.apis.gateway import BlockingGatewayClient, prefix_range_end
 from kvd.cli.kvctl.apis.v2_keys import key_request_path, parse_response, walk
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.connection.documents import parse_object
@@ -94,7 +95,7 @@ def _count_keys(
             if not below:
                 return int(bool(node.key or node.nodes))
             return sum(not item.is_dir for item in (node, *walk(node)))
-        name = as_bytes(key)
+        name = to_bytes(key)
         end = prefix_range_end(name) if below else b""
         message = {"key": name or b"\0", "range_end": end, "count_only": True}
         found = BlockingGatewayClient(cluster, None).call(

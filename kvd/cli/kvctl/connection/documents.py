@@ -8,6 +8,7 @@ from http import HTTPStatus
 from http.client import responses
 from typing import Any, Final
 
+from kvd.base.utf8 import to_text
 from kvd.cli.kvctl.connection.transport import EndpointResponse
 from kvd.cli.kvctl.errors import ErrorResponse, InvalidResponse
 from kvd.health.member import Member
@@ -28,9 +29,7 @@ def parse_object(
     :raises InvalidResponse: if the body is not a JSON object.
     """
     try:
-        document = json.loads(
-            body.decode("utf-8", "surrogateescape"), object_pairs_hook=pairs_hook
-        )
+        document = json.loads(to_text(body), object_pairs_hook=pairs_hook)
     except RecursionError:
         raise InvalidResponse("the response is nested too deeply to parse") from None
     except ValueError:

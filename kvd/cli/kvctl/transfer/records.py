@@ -25,6 +25,8 @@ from typing import Any, Final, NamedTuple
 
 import attrs
 
+from kvd.base.utf8 import to_bytes, to_text
+
 FORMAT: Final = "kvd-export"
 VERSIONS: Final = {"2": 1, "3": 2}
 """The export format version for each API version."""
@@ -181,7 +183,7 @@ def encode(line: Line, api: str = "2") -> bytes:
                 lossy=line.lossy,
             )
         case Header():
-            prefix = line.prefix.encode("utf-8", "surrogateescape")
+            prefix = to_bytes(line.prefix)
             fields = (
                 f'"format":"{FORMAT}","version":{VERSIONS[line.api]},'
                 f'{_encode_bytes("prefix", prefix)},"index":{line.index},'
@@ -275,7 +277,7 @@ def _parse_header(document: Mapping[str, object]) -> Header:
         raise MalformedLine(f'expected "consistency":"{_INDEX}" or "{_DIRECTORIES}"')
     return Header(
         api=api,
-        prefix=_parse_key(document, "prefix", api).decode("utf-8", "surrogateescape"),
+        prefix=to_text(_parse_key(document, "prefix", api)),
         index=_parse_number(document, "index"),
         piecewise=consistency == _DIRECTORIES,
     )

@@ -3,7 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from kvd.cli.kvctl.apis.gateway import as_bytes, connect_gateway
+from kvd.base.utf8 import to_bytes, to_text
+from kvd.cli.kvctl.apis.gateway import connect_gateway
 from kvd.cli.kvctl.apis.survey import parse_metrics
 from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.commands.du.prefixes import Row, rank_prefixes
@@ -37,7 +38,7 @@ def run_v3(context: Context) -> None:
     prefix = context.args[0] if context.args else ""
     is_kvd = "v3_live_bytes" in read_store_sizes(gateway.cluster)
     with progress_bar(context, "du", None) as progress:
-        keys = scan_v3(gateway, as_bytes(prefix), progress, context.warn, is_kvd=is_kvd)
+        keys = scan_v3(gateway, to_bytes(prefix), progress, context.warn, is_kvd=is_kvd)
         rows = rank_prefixes(keys)
     # Ask again, now that the scan has chosen a member that is up to date.
     store = read_store_sizes(gateway.cluster)
@@ -100,7 +101,7 @@ def read_store_sizes(cluster: Cluster) -> dict[str, int]:
 def _print_report(
     context: Context, rows: Sequence[Row], store: Mapping[str, int]
 ) -> None:
-    names = [row.usage.prefix.decode("utf-8", "surrogateescape") for row in rows]
+    names = [to_text(row.usage.prefix) for row in rows]
     if context.output == "json":
         prefixes = [
             row.usage._asdict() | {"prefix": name, "depth": row.depth}

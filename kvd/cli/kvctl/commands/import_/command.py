@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from kvd.base.gocompat.strings import printable
-from kvd.cli.kvctl.apis.gateway import as_bytes
+from kvd.base.utf8 import to_bytes
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.commands.import_.importer import Importer, ImportOutcome
 from kvd.cli.kvctl.errors import CommandError
@@ -106,7 +106,7 @@ def _reject_own_part(export: ValidExport, new: str) -> None:
 
 def _has_key_with(export: ValidExport, prefix: str) -> bool:
     """Search the export for a key with a prefix, and rewind it."""
-    start = as_bytes(prefix)
+    start = to_bytes(prefix)
     records = read_records(export.file, export.header.api)
     # A v2 key has no final slash, and can also be the prefix itself.
     slash = b"/" if export.header.api == "2" else b""

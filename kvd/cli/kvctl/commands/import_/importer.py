@@ -11,7 +11,7 @@ from typing import Final
 import attrs
 
 from kvd.base.gocompat.strings import printable
-from kvd.cli.kvctl.apis.gateway import as_bytes
+from kvd.base.utf8 import to_bytes
 from kvd.cli.kvctl.connection.library import library_error
 from kvd.cli.kvctl.errors import BAD_ARGUMENTS, SERVER_ERROR, CommandError
 from kvd.cli.kvctl.transfer.clients import ClusterClients, run_concurrently
@@ -234,12 +234,12 @@ class Importer:
         The ID is derived from the export and the prefix. Keys that shared a lease still
         share one, and a resumed import reuses it.
         """
-        source, prefix = as_bytes(self._header.prefix), as_bytes(self._prefix)
+        source, prefix = to_bytes(self._header.prefix), to_bytes(self._prefix)
         if self._header.api == "2":
             source, prefix = source.rstrip(b"/"), prefix.rstrip(b"/")
         lease = 0
         if record.lease:
-            seed = as_bytes(f"{record.lease:016x} {self._header.index} {self._prefix}")
+            seed = to_bytes(f"{record.lease:016x} {self._header.index} {self._prefix}")
             lease = int.from_bytes(hashlib.sha256(seed).digest()[:8], "big") >> 1
             self._leases.ttls[lease] = record.ttl or 0
         key = prefix + record.key.removeprefix(source)

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from kvd.base.gocompat import strings
+from kvd.base.utf8 import to_bytes, to_text
 from kvd.cli.kvctl.apis.v2_keys import encode_json, escape_path
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.connection import documents
@@ -264,10 +265,10 @@ def validate_permission_path(path: str) -> str:
     """
     if not path:
         raise CommandError("name a key or a prefix with --path")
-    given = path.encode("utf-8", "surrogateescape")
+    given = to_bytes(path)
     clean = strings.clean_path(given)
     if clean != given:
-        shown = shlex.quote(clean.decode("utf-8", "surrogateescape"))
+        shown = shlex.quote(to_text(clean))
         raise CommandError(f"the path is not in canonical form; use --path={shown}")
     return path
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
+from kvd.base.utf8 import to_text
 from kvd.cli.kvctl.apis.gateway import Message, connect_gateway, prefix_range_end
 from kvd.cli.kvctl.command import CommandHandler, Context
 from kvd.cli.kvctl.commands.v3.keys import (
@@ -123,7 +124,7 @@ def _format_range(key: bytes, end: bytes) -> str:
         key = b"[%b, <open ended>" % key
     elif end:
         key = b"[%b, %b)" % (key, end)
-    return key.decode("utf-8", "surrogateescape")
+    return to_text(key)
 
 
 def grant_permission(context: Context) -> None:
