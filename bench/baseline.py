@@ -25,13 +25,13 @@ class Baseline:
         """Load a baseline file, or return an empty baseline if it does not exist."""
         if not file.exists():
             return cls({})
-        return cls(json.loads(file.read_text(encoding="utf-8")))
+        return cls(json.loads(file.read_text()))
 
     def write(self, file: Path, build: str, counts: Mapping[str, int]) -> None:
         """Replace the counts of one build in the file, keeping the other builds."""
         builds = {**self.builds, build: dict(counts)}
         text = json.dumps(builds, indent=2, sort_keys=True)
-        file.write_text(text + "\n", encoding="utf-8")
+        file.write_text(text + "\n")
 
     def missing_baseline_message(self, build: str) -> str:
         """Return the error message for a build that has no baseline."""

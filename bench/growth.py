@@ -259,7 +259,7 @@ def main() -> int:
         "growth": rounds,
     }
     text = json.dumps(document, indent=1, default=attrs.asdict)
-    arguments.json.write_text(text + "\n", encoding="utf-8")
+    arguments.json.write_text(text + "\n")
     print(f"machine  {machine}\ndisk     {disk}")
     for build in builds.values():
         print(f"kvd      {build}")

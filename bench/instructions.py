@@ -92,7 +92,7 @@ class CountedServer(Server):
         before = set(self.location.directory.glob("instructions.*"))
         self._vgdb("dump")
         (dump,) = set(self.location.directory.glob("instructions.*")) - before
-        found = TOTAL.search(dump.read_text(encoding="utf-8"))
+        found = TOTAL.search(dump.read_text())
         if found is None:
             raise ServerFailed(f"valgrind wrote no total into {dump}")
         return int(found[1])

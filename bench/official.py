@@ -417,7 +417,7 @@ def main() -> int:
     arguments.json.parent.mkdir(parents=True, exist_ok=True)
     document = {"machine": machine, "disk": disk, "etcd": version, "members": results}
     text = json.dumps(document, indent=1, default=attrs.asdict)
-    arguments.json.write_text(text + "\n", encoding="utf-8")
+    arguments.json.write_text(text + "\n")
     print(f"machine  {machine}\ndisk     {disk}\netcd     {version}")
     for build in builds:
         print(f"\nkvd      {build}")

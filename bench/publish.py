@@ -22,7 +22,7 @@ def main() -> int:
     except ValueError as error:
         print(error, file=sys.stderr)
         return 2
-    page = fill_tables(PAGE.read_text(encoding="utf-8"), results)
-    PAGE.write_text(page, encoding="utf-8")
+    page = fill_tables(PAGE.read_text(), results)
+    PAGE.write_text(page)
     chart.draw(results, CHART)
     return 0

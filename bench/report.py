@@ -82,7 +82,7 @@ class Results:
         native, pure, failovers, sizes, servers = {}, {}, {}, [], set()
         v2_servers, failover_servers, tools = set(), set(), []
         for file in sorted(directory.glob("*.json")):
-            run = json.loads(file.read_text(encoding="utf-8"))
+            run = json.loads(file.read_text())
             if "tools" in run:
                 tools += run["tools"]
                 continue

@@ -638,7 +638,7 @@ def main() -> int:
         "tables": bench.tables,
         "figures": [figure.as_json() for figure in bench.figures],
     }
-    arguments.json.write_text(json.dumps(result, indent=1) + "\n", encoding="utf-8")
+    arguments.json.write_text(json.dumps(result, indent=1) + "\n")
     print(f"machine  {machine}\ndisk     {disk}\nkvd      {build}")
     if bench.figures:
         print(f"\n{table(bench.figures)}")

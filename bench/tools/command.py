@@ -131,7 +131,7 @@ def main() -> int:
         "tools": [attrs.asdict(result) for result in results],
     }
     arguments.json.parent.mkdir(parents=True, exist_ok=True)
-    arguments.json.write_text(json.dumps(saved, indent=1) + "\n", encoding="utf-8")
+    arguments.json.write_text(json.dumps(saved, indent=1) + "\n")
     print(f"machine  {machine}\nkvd      {build}\n\n{table(results)}")
     for name, error in runner.failures.items():
         print(f"FAILED {name}: {error}")

@@ -24,14 +24,14 @@ OUTDATED = "run python -m bench publish"
 
 
 def test_performance_page_shows_the_published_results():
-    page = PAGE.read_text(encoding="utf-8")
+    page = PAGE.read_text()
     results = Results.read()
     assert page.count(".. table::") == len(results.tables())
     assert fill_tables(page, results) == page, OUTDATED
 
 
 def test_chart_was_drawn_from_the_published_results():
-    chart = html.unescape(CHART.read_text(encoding="utf-8"))
+    chart = html.unescape(CHART.read_text())
     assert Results.read().describe_chart() in chart, OUTDATED
 
 

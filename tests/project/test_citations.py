@@ -36,7 +36,7 @@ def test_no_comment_cites_a_rule_by_a_code_that_the_repository_does_not_define()
         str(path.relative_to(ROOT)): codes
         for directory in ("kvd", "tests", "bench", "tools")
         for path in (ROOT / directory).rglob("*.py")
-        if (codes := cited_codes(path.read_text(encoding="utf-8")))
+        if (codes := cited_codes(path.read_text()))
     }
     assert found == {}
 

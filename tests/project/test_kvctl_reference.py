@@ -17,7 +17,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 def reference() -> str:
     """The text that the page's directives generate."""
     describe = runpy.run_path(str(DOCS / "kvctl_help.py"))["describe"]
-    page = (DOCS / "reference/kvctl-commands.rst").read_text(encoding="utf-8")
+    page = (DOCS / "reference/kvctl-commands.rst").read_text()
     parts = re.findall(r"kvctl-help:: (\w+)", page)
     text = " ".join(node.astext() for part in parts for node in describe(part))
     return " ".join(text.split())

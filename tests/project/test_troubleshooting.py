@@ -49,7 +49,7 @@ TEMPLATES = templates()
 QUOTES = {
     quote
     for page in (ROOT / "docs").rglob("*.rst")
-    for quote in quotes(page.read_text(encoding="utf-8"))
+    for quote in quotes(page.read_text())
 }
 
 
@@ -70,12 +70,12 @@ def test_a_reworded_message_is_detected():
 
 def titles(page):
     """Return the section titles of a documentation page."""
-    text = (ROOT / page).read_text(encoding="utf-8")
+    text = (ROOT / page).read_text()
     return re.findall(r"^(.+)\n[-=~]{3,}$", text, re.MULTILINE)
 
 
 def test_doc_sections_cited_in_messages_and_alerts_exist():
-    alerts = " ".join((ROOT / "deploy/alerts.yml").read_text(encoding="utf-8").split())
+    alerts = " ".join((ROOT / "deploy/alerts.yml").read_text().split())
     cited = {
         found
         for text in [*TEMPLATES, alerts]

@@ -185,7 +185,7 @@ def _parse(text: str) -> nodes.document:
 
 def _blocks(document: str) -> Iterator[tuple[str, nodes.comment | nodes.literal_block]]:
     """Yield a page's comments and code blocks, each with its chapter title."""
-    tree = _parse((ROOT / document).read_text(encoding="utf-8"))
+    tree = _parse((ROOT / document).read_text())
     for node in tree.findall(
         lambda node: isinstance(node, nodes.comment | nodes.literal_block)
     ):

@@ -8,5 +8,5 @@ from pathlib import Path
 @cache
 def source_nodes(path: Path) -> tuple[ast.AST, ...]:
     """Return all nodes of a file's syntax tree, except the load and store markers."""
-    nodes = ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+    nodes = ast.walk(ast.parse(path.read_text()))
     return tuple(node for node in nodes if not isinstance(node, ast.expr_context))

@@ -46,7 +46,7 @@ class BackgroundProcess:
         return cls(line, process, log)
 
     def output(self) -> str:
-        return self.log.read_text(encoding="utf-8")
+        return self.log.read_text()
 
     def wait_for_output(self, text: str) -> None:
         """Wait until the output contains ``text``. Fail if the process exits first."""

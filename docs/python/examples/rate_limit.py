@@ -129,7 +129,7 @@ def main():
     parser.add_argument("--seconds", type=int, default=60)
     options = parser.parse_args()
 
-    with open(f"{options.name}.log", "w", encoding="utf-8") as log:
+    with open(f"{options.name}.log", "w") as log:
         globalLogBeginner.beginLoggingTo([textFileLogObserver(log)])  # pyright: ignore
         use_monotonic_clock(reactor)
         program = MultiService()

@@ -109,7 +109,7 @@ def clean_debian(release: str, packages: str, root: Path) -> Path:
     (root / "usr/local/bin" / name).symlink_to(f"{PYTHON_PREFIX}/bin/{name}")
     shutil.copy(shutil.which("micromamba"), root / "usr/local/bin")
     # Debian's installer creates /etc/hosts, but debootstrap does not.
-    (root / "etc/hosts").write_text("127.0.0.1 localhost\n", encoding="utf-8")
+    (root / "etc/hosts").write_text("127.0.0.1 localhost\n")
     root.chmod(0o755)  # non-root users need access too
     run("chroot", root, "useradd", "--create-home", "--shell", "/bin/bash", "reader")
     for home in ("root", "home/reader"):

@@ -77,7 +77,7 @@ def test_dockerfile_commands_produce_a_healthy_server_on_a_fresh_debian_system(
     """
     Runs the Dockerfile's steps directly, since containers cannot be built everywhere.
     """
-    text = (ROOT / "deploy" / "Dockerfile").read_text(encoding="utf-8")
+    text = (ROOT / "deploy" / "Dockerfile").read_text()
     text = text.replace("\\\n", "")
     reader = newcomer("root")
     reader.type([Line("userdel kvd 2> /dev/null; rm -rf /opt/kvd /var/lib/kvd")])

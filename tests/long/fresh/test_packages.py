@@ -45,13 +45,13 @@ def test_install_guide_works_as_root(newcomer, root):
         reader.do(named_block(guide, name))
     # Run the systemd unit's command on a single machine, without TLS.
     configuration = root / "etc/kvd/kvd.yml"
-    text = configuration.read_text(encoding="utf-8")
+    text = configuration.read_text()
     text = text.replace(",kvd2=http://kvd2:2380,kvd3=http://kvd3:2380", "")
     # The chroot shares the host's network, so do not listen on public addresses.
     text = text.replace("//0.0.0.0:", "//127.0.0.1:")
-    configuration.write_text(text, encoding="utf-8")
+    configuration.write_text(text)
     run("chroot", root, "install", "-d", "-o", "kvd", "-m", "700", "/var/lib/kvd")
-    with open(root / "etc/hosts", "a", encoding="utf-8") as hosts:
+    with open(root / "etc/hosts", "a") as hosts:
         hosts.write("127.0.0.1 kvd1\n")
     reader.start(f"{AS_KVD} /opt/kvd/bin/kvd --config /etc/kvd/kvd.yml")
     reader.wait_ready()

@@ -43,9 +43,7 @@ def library_names():
         for library in (twisted, OpenSSL)
         for path in Path(library.__file__).parent.rglob("*.py")
         if "test" not in path.relative_to(Path(library.__file__).parent).parts
-        for name in re.findall(
-            r"_(?<!\w_)[A-Za-z]\w*", path.read_text(encoding="utf-8")
-        )
+        for name in re.findall(r"_(?<!\w_)[A-Za-z]\w*", path.read_text())
     } - STANDARD
 
 

@@ -309,13 +309,13 @@ def blocks(text):
 def test_scripted_scenario_produces_the_expected_output(path):
     script = Script()
     written = []
-    for commands, expected in blocks(path.read_text(encoding="utf-8")):
+    for commands, expected in blocks(path.read_text()):
         got = script.run(commands)
         written.append("\n".join([*commands, "----", *got]))
         if not os.environ.get("TEST_REWRITE"):
             assert got == expected, f"after {commands}"
     if os.environ.get("TEST_REWRITE"):
-        path.write_text("\n\n".join(written) + "\n", encoding="utf-8")
+        path.write_text("\n\n".join(written) + "\n")
 
 
 def test_raft_scenario_script_files_are_discovered():

@@ -19,10 +19,10 @@ LIMIT_SECONDS = 300
 @pytest.fixture(scope="module")
 def examples(tmp_path_factory):
     directory = tmp_path_factory.mktemp("examples")
-    found = _BLOCK.findall(PAGE.read_text(encoding="utf-8"))
+    found = _BLOCK.findall(PAGE.read_text())
     for name, text in found:
-        (directory / name).write_text(textwrap.dedent(text), encoding="utf-8")
-    assert len(found) == PAGE.read_text(encoding="utf-8").count(".. code-block::")
+        (directory / name).write_text(textwrap.dedent(text))
+    assert len(found) == PAGE.read_text().count(".. code-block::")
     return directory
 
 

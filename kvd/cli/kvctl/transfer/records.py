@@ -257,7 +257,7 @@ def decode(text: str, api: str = "2") -> Line:
 def encode_bytes_field(name: str, data: bytes) -> tuple[str, str]:
     """Encode bytes as a UTF-8 field ``name``, or else as a base64 field ``name64``."""
     try:
-        return name, data.decode("utf-8")
+        return name, data.decode()
     except UnicodeDecodeError:
         return f"{name}64", base64.b64encode(data).decode("ascii")
 
@@ -325,7 +325,7 @@ def _parse_bytes_field(document: Mapping[str, object], name: str) -> bytes:
     try:
         if name.endswith("64"):
             return base64.b64decode(content, validate=True)
-        return content.encode("utf-8")
+        return content.encode()
     except binascii.Error, ValueError:
         expected = "base64" if name.endswith("64") else "valid Unicode"
         raise MalformedLine(f'the "{name}" field must be {expected}') from None

@@ -424,7 +424,7 @@ def normalize_prefix(text: str) -> str:
             f"--prefix {text} must not have an empty, . or .. path component"
         )
     try:
-        text.encode("utf-8")
+        text.encode()
     except UnicodeEncodeError:
         raise CommandError("--prefix must be valid UTF-8") from None
     return "/" + "/".join(names)

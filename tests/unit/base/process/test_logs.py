@@ -287,7 +287,7 @@ def lines_of(file, *events):
 
 
 def test_journal_lines_have_a_priority_and_no_timestamp(tmp_path, monkeypatch):
-    with open(tmp_path / "stream", "w+", encoding="utf-8") as file:
+    with open(tmp_path / "stream", "w+") as file:
         found = os.fstat(file.fileno())
         monkeypatch.setenv("JOURNAL_STREAM", f"{found.st_dev}:{found.st_ino}")
         failure = {"log_failure": Failure(ValueError("why"))}
@@ -302,7 +302,7 @@ def test_journal_lines_have_a_priority_and_no_timestamp(tmp_path, monkeypatch):
 
 
 def test_non_journal_lines_have_a_timestamp(tmp_path, monkeypatch):
-    with open(tmp_path / "stream", "w+", encoding="utf-8") as file:
+    with open(tmp_path / "stream", "w+") as file:
         monkeypatch.setenv("JOURNAL_STREAM", "1:1")
         (line,) = lines_of(file, (LogLevel.warn, "slow", {}))
     assert line.endswith(" warn  storage: slow")

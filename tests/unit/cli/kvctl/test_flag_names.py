@@ -54,7 +54,7 @@ class Module:
     def __init__(self, path):
         parts = path.relative_to(PACKAGE).with_suffix("").parts
         self.name = ".".join((cli.__name__, *parts)).removesuffix(".__init__")
-        self.tree = ast.parse(path.read_text(encoding="utf-8"))
+        self.tree = ast.parse(path.read_text())
         self.definitions = defaultdict(list)
         for node in self.tree.body:
             for name in defined_names(node):

@@ -10,7 +10,7 @@ from kvd.client.v3 import PermissionDenied
 from tests.support.secured_cluster import SecuredCluster
 
 TABLE = Path(__file__).parents[4] / "docs/python/recipe-permissions.csv"
-ROWS = list(csv.DictReader(TABLE.read_text(encoding="utf-8").splitlines()))
+ROWS = list(csv.DictReader(TABLE.read_text().splitlines()))
 WEAKER = {"readwrite": ("READ", "WRITE"), "read": ("WRITE",)}
 
 

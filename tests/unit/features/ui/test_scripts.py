@@ -6,7 +6,7 @@ import re
 from kvd.features.ui.static_files import STATIC_DIRECTORY
 
 SCRIPTS = {
-    path.relative_to(STATIC_DIRECTORY).as_posix(): path.read_text(encoding="utf-8")
+    path.relative_to(STATIC_DIRECTORY).as_posix(): path.read_text()
     for path in STATIC_DIRECTORY.rglob("*.js")
     if path.parent.name != "vendor"
 }

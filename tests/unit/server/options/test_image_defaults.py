@@ -11,7 +11,7 @@ from kvd.server.options.load import load
 from tests.support.fake_machine import FakeMachine
 
 DOCKERFILE = Path(__file__).parents[4] / "deploy/Dockerfile"
-IMAGE = dict(re.findall(r"(KVD_\w+)=(\S+)", DOCKERFILE.read_text(encoding="utf-8")))
+IMAGE = dict(re.findall(r"(KVD_\w+)=(\S+)", DOCKERFILE.read_text()))
 DATA_DIR = "/var/lib/kvd/data"
 SOURCES = {
     "file": {"file": "data-dir: /own"},

@@ -11,8 +11,8 @@ KEYS = "aws_access_key_id = id\naws_secret_access_key = secret\n"
 @pytest.fixture
 def read(tmp_path):
     def read(credentials="", config="", **variables):
-        (tmp_path / "credentials").write_text(credentials, encoding="utf-8")
-        (tmp_path / "config").write_text(config, encoding="utf-8")
+        (tmp_path / "credentials").write_text(credentials)
+        (tmp_path / "config").write_text(config)
         files = {
             "AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "credentials"),
             "AWS_CONFIG_FILE": str(tmp_path / "config"),
