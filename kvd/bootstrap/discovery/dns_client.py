@@ -15,10 +15,10 @@ from twisted.python.filepath import FilePath
 
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.base.reactor import Reactor
+from kvd.base.worker import ThreadWorker, Worker
 from kvd.bootstrap.discovery.failures import LookupFailed, Unreachable
 from kvd.bootstrap.discovery.resolver import Records, Resolver
 from kvd.bootstrap.discovery.srv import SrvResult, SrvTarget
-from kvd.replica.storage.worker import ThreadWorker, Worker
 
 _ADDRESS_TYPES: Final = (RdataType.A, RdataType.AAAA)
 _DNS_THREAD: Final = partial(ThreadWorker, name="kvd-dns")

@@ -33,8 +33,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.base.timers import OneShotTimer
+from kvd.base.worker import Worker
 from kvd.errors import ConfigError
-from kvd.replica.storage.worker import Worker
 
 _log: Final = Logger(__name__)
 WAITING_BYTES_MAX: Final = 16 << 20

@@ -9,7 +9,7 @@ import attrs
 
 from kvd.base.histogram import Histogram
 from kvd.base.process.allocator import resident_bytes
-from kvd.replica.storage.worker import WorkerLoad
+from kvd.base.worker import WorkerLoad
 
 _SECOND_NS = 1_000_000_000
 

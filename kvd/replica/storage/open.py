@@ -7,6 +7,7 @@ import attrs
 from twisted.internet.defer import Deferred, fail
 
 from kvd.base.disk import Disk
+from kvd.base.worker import Worker
 from kvd.errors import DiskFull
 from kvd.replica.storage.data_dir import (
     DataDir,
@@ -16,7 +17,6 @@ from kvd.replica.storage.data_dir import (
 )
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.storage.recovery import RecoveredState, RecoveryResult, recover
-from kvd.replica.storage.worker import Worker
 
 __all__ = [
     "Identity",

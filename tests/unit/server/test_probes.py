@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.base.process.host import Embedded
-from kvd.replica.storage.worker import WorkerLoad
+from kvd.base.worker import WorkerLoad
 from kvd.testing import InMemoryCluster
 from kvd.testing.memory.net import MemoryNetwork
 

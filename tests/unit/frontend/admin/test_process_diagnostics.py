@@ -5,8 +5,8 @@ import resource
 
 from kvd.base.histogram import Histogram
 from kvd.base.process.allocator import resident_bytes
+from kvd.base.worker import WorkerLoad
 from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
-from kvd.replica.storage.worker import WorkerLoad
 
 
 def host(busyness=None, **others):

@@ -12,8 +12,8 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from kvd.base.after_reading import AfterReading
+from kvd.base.worker import ThreadWorker, WorkerLoad
 from kvd.errors import StorageError
-from kvd.replica.storage.worker import ThreadWorker, WorkerLoad
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
 
