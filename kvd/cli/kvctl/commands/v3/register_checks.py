@@ -7,8 +7,7 @@ from threading import Lock
 from typing import Final, Protocol
 
 from kvd.cli.kvctl import children
-from kvd.cli.kvctl.connection.transport import error_text
-from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.errors import CommandError, error_text
 
 _FLAG: Final = "--check"
 

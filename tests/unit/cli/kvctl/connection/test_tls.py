@@ -14,9 +14,8 @@ from kvd.cli.kvctl.connection.transport import (
     BlockingTransport,
     ClientRequest,
     TransportSettings,
-    error_text,
 )
-from kvd.cli.kvctl.errors import CommandError, EndpointFailed
+from kvd.cli.kvctl.errors import CommandError, EndpointFailed, error_text
 from kvd.net.endpoint import parse_endpoint
 from kvd.net.retry_rules import Verdict
 from kvd.net.tls.certificates import SERVER
