@@ -5,7 +5,23 @@ from collections.abc import Container, Mapping
 
 import attrs
 
+from kvd.server.data_directory.contents import DirectoryInspector
 from kvd.server.options.machine import Machine
+
+
+@attrs.frozen(kw_only=True)
+class _FakeInspector(DirectoryInspector):
+    members: Container[str]
+    proxies: Container[str]
+
+    def is_new(self, data_dir: str) -> bool:
+        return data_dir not in self.members
+
+    def is_proxy(self, data_dir: str) -> bool:
+        return data_dir in self.proxies
+
+    def is_usable(self, data_dir: str, wal_dir: str) -> bool:
+        return False
 
 
 @attrs.frozen(kw_only=True)
@@ -24,6 +40,10 @@ class FakeMachine(Machine):
     proxies: Container[str] = ()
     host: str = ""
 
+    @property
+    def data_directories(self) -> DirectoryInspector:
+        return _FakeInspector(members=self.members, proxies=self.proxies)
+
     def read_file(self, path: str) -> bytes:
         if path not in self.files:
             raise FileNotFoundError(errno.ENOENT, "No such file or directory", path)
@@ -37,15 +57,6 @@ class FakeMachine(Machine):
 
     def default_host(self) -> str:
         return self.host
-
-    def is_new(self, data_dir: str) -> bool:
-        return data_dir not in self.members
-
-    def is_proxy(self, data_dir: str) -> bool:
-        return data_dir in self.proxies
-
-    def is_usable(self, data_dir: str, wal_dir: str) -> bool:
-        return False
 
     def is_deleted_at_stop(self, path: str) -> bool:
         return False

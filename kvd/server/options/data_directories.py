@@ -26,9 +26,9 @@ def choose_default_directory(
     etcd_default = f"{config.name}.etcd"
     if not _has_default_data_dir(settings.given):
         return config
-    if not machine.is_usable(etcd_default, config.wal_dir):
+    if not machine.data_directories.is_usable(etcd_default, config.wal_dir):
         return config
-    if machine.is_new(config.data_dir):
+    if machine.data_directories.is_new(config.data_dir):
         return attrs.evolve(config, data_dir=etcd_default)
     settings.warnings.append(
         f"data-dir: using {config.data_dir}, and ignoring the restored data in "
@@ -50,7 +50,14 @@ def hidden_data_problems(
     others = [_former_data_dir(settings.given, environ, is_embedded=is_embedded)]
     if not is_embedded:
         others += map(machine.expand_path, _etcd_directories(config, settings, machine))
-    used = next((other for other in others if other and not machine.is_new(other)), "")
+    used = next(
+        (
+            other
+            for other in others
+            if other and not machine.data_directories.is_new(other)
+        ),
+        "",
+    )
     if used:
         yield (
             f"data-dir: {config.data_dir} is empty, but {used} may hold this "
@@ -70,12 +77,14 @@ def ignored_restore_problems(
     etcd's recovery scripts remove and restore only etcd's directory. An older restore
     is left from a drill, and must not stop the member at an unattended restart.
     """
-    if machine.is_unused_restore(config.data_dir, config.wal_dir):
+    if machine.data_directories.is_unused_restore(config.data_dir, config.wal_dir):
         return
     for other in dict.fromkeys(_etcd_directories(config, settings, machine)):
         restore = machine.expand_path(other)
-        is_unused = machine.is_unused_restore(restore, config.wal_dir)
-        if is_unused and machine.is_newer(restore, config.data_dir, config.wal_dir):
+        is_unused = machine.data_directories.is_unused_restore(restore, config.wal_dir)
+        if is_unused and machine.data_directories.is_newer(
+            restore, config.data_dir, config.wal_dir
+        ):
             yield (
                 f"data-dir: {restore} was restored after the last use of "
                 f"{config.data_dir}; move aside the one that you do not want"
@@ -108,7 +117,7 @@ def _etcd_directories(
         yield f"{config.name}.etcd"
         # A restore without --name writes here. Used data is another member's.
         unnamed = f"{_DEFAULTS.name}.etcd"
-        if machine.is_unused_restore(unnamed, config.wal_dir):
+        if machine.data_directories.is_unused_restore(unnamed, config.wal_dir):
             yield unnamed
     elif given["data-dir"].where != f"{VARIABLE} ETCD_DATA_DIR":
         return

@@ -6,8 +6,9 @@ import os
 import pytest
 
 from kvd.errors import ConfigError
-from kvd.server.options import machine
+from kvd.server.data_directory import contents
 from kvd.server.options.load import load, load_directories
+from kvd.server.options.machine import Machine
 
 ETCD, KVD = "member/snap/db", "member/identity"
 DEBIAN = {"ETCD_NAME": "host", "ETCD_DATA_DIR": "debian"}
@@ -56,7 +57,7 @@ def test_etcd_directory_of_another_user_prevents_a_first_start(create, monkeypat
         raise PermissionError(errno.EACCES, "Permission denied")
 
     create("default.etcd/unknown")
-    monkeypatch.setattr(machine, "reject_etcd_files", deny)
+    monkeypatch.setattr(contents, "reject_etcd_files", deny)
     with pytest.raises(ConfigError, match=r"default\.etcd may hold"):
         load(flags=[], environ={})
 
@@ -91,11 +92,15 @@ def test_data_of_the_member_named_default_affects_no_other_member(create, conten
     assert loaded.config.data_dir == "one.kvd"
 
 
-class MachineWithRestore(machine.Machine):
+class InspectorOfRestores(contents.DirectoryInspector):
     """Takes any file of etcd for a restore, which only etcd's tools can write."""
 
     def is_usable(self, data_dir, wal_dir):
         return os.path.exists(f"{data_dir}/{ETCD}")
+
+
+class MachineWithRestore(Machine):
+    data_directories = InspectorOfRestores()
 
 
 @pytest.mark.parametrize(
