@@ -17,7 +17,7 @@ from itertools import count
 from pathlib import Path
 from threading import Event
 from urllib.error import HTTPError
-from urllib.request import Request, urlopen
+from urllib.request import Request
 
 import grpc
 import pytest
@@ -36,6 +36,7 @@ from tests.support.servers import (
     start_all,
     try_v3,
 )
+from tests.support.urls import open_url
 
 LIMIT_BYTES = 512 << 20
 QUOTAS_WRITTEN = 20
@@ -108,7 +109,7 @@ def channel_to(member):
 
 def call_v2(member, method, path, body=None):
     request = Request(f"{member.url}/v2/keys/{path}", body, method=method)
-    with urlopen(request, timeout=TIMEOUT_SECONDS) as response:
+    with open_url(request, timeout=TIMEOUT_SECONDS) as response:
         return json.load(response)
 
 
@@ -189,8 +190,7 @@ def test_store_full_of_live_data_resumes_after_a_deletion(members, api):
         try:
             call_v2(members[1], "PUT", key.decode(), b"value=" + VALUE)
         except HTTPError as error:
-            with error:
-                return json.load(error)["cause"]
+            return json.load(error)["cause"]
         return None
 
     put = put_v2 if api == "v2" else put_v3

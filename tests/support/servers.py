@@ -16,12 +16,12 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 from urllib.error import HTTPError
-from urllib.request import urlopen
 
 from kvd.testing import servers
 from kvd.testing.servers import HOST, ServerLocation, free_ports
 from tests.support.forked_member import ForkedMember
 from tests.support.polling import until
+from tests.support.urls import open_url
 
 # The URLs that a single-member cluster advertises. Nothing connects to them, so two
 # servers can advertise the same ones. Their IDs are then equal too, which makes their
@@ -258,7 +258,7 @@ def call_v3(member, path: str, **request: object) -> dict:
     :raises HTTPError: the call failed.
     """
     url, body = f"{member.url}/v3/{path}", json.dumps(request).encode()
-    with urlopen(url, body, timeout=120) as response:
+    with open_url(url, body) as response:
         return json.load(response)
 
 
@@ -267,8 +267,7 @@ def try_v3(member, path: str, **request: object) -> dict:
     try:
         return call_v3(member, path, **request)
     except HTTPError as error:
-        with error:
-            return json.load(error)
+        return json.load(error)
 
 
 def start_all(servers: Sequence[Server]) -> None:

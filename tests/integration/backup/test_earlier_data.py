@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
-from urllib.request import Request, urlopen
+from urllib.request import Request
 
 import pytest
 
@@ -30,6 +30,7 @@ from tests.support.servers import (
     start_all,
     try_v3,
 )
+from tests.support.urls import open_url
 
 RECORDED = versions_since("26.12.0")
 
@@ -47,7 +48,7 @@ def running(directory: Path) -> Iterator[Server]:
 
 def request_json(member: Server, path: str, **fields: object) -> dict[str, Any]:
     body = json.dumps(fields).encode() if fields else None
-    with urlopen(Request(f"{member.url}{path}", body)) as response:
+    with open_url(Request(f"{member.url}{path}", body)) as response:
         return json.load(response)
 
 

@@ -5,7 +5,6 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 
@@ -13,6 +12,7 @@ from kvd.client import sync
 from tests.integration.conftest import run
 from tests.support.servers import Server, kill_all, start_all
 from tests.support.tls_members import CertificateDirectory, tls_cluster
+from tests.support.urls import open_url
 
 IMPORT = "from kvd.client import aio, sync"
 USE_BLOCKING_CLIENT = """
@@ -103,7 +103,7 @@ def test_members_serve_and_recover_without_linux_apis(members, tmp_path, monkeyp
         assert client.get("count").value == b"29"
     for member in members:
         for path in ("/metrics", "/debug/vars", "/ui/api/cluster", "/v2/keys"):
-            urlopen(member.url + path, timeout=60).close()
+            open_url(member.url + path).close()
     logs = [member.final_log() for member in members]
     start_all(members)  # They are shared with the other tests.
     for log in logs:

@@ -5,7 +5,7 @@ import json
 from base64 import b64encode
 from contextlib import closing
 from http.client import HTTPConnection
-from urllib.request import Request, urlopen
+from urllib.request import Request
 
 import pytest
 
@@ -23,6 +23,7 @@ from tests.conformance.programs import LONG_TIMEOUTS
 from tests.support.guarded_site import PASSWORDS, enable_auth, guarded_site
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import HOST
+from tests.support.urls import open_url
 from tests.unit.cli.kvctl.conftest import run_kvctl
 
 
@@ -143,6 +144,6 @@ def test_write_through_a_mount_is_stamped_with_the_avatars_user(protected):
     password = b64encode(":".join(auth).encode()).decode()
     request.add_header("Authorization", f"Basic {password}")
     request.add_header("Content-Type", "application/json")
-    with urlopen(request, timeout=WAIT_TIMEOUT_SECONDS) as response:
+    with open_url(request) as response:
         (change,) = json.load(response)["changes"]
     assert change["user"] == "anna"

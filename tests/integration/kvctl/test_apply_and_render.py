@@ -7,7 +7,6 @@ import subprocess
 import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 
@@ -24,6 +23,7 @@ from tests.support.servers import (
     missing_tools,
     start_all,
 )
+from tests.support.urls import open_url
 from tests.unit.cli.kvctl.conftest import run_kvctl
 
 pytestmark = pytest.mark.slow
@@ -87,7 +87,7 @@ class Site:
     def wait_for(self, number):
         def is_served():
             assert self.is_whole(Path("nginx.conf").read_text())
-            with suppress(OSError), urlopen(f"http://{HOST}:{self._port}") as page:
+            with suppress(OSError), open_url(f"http://{HOST}:{self._port}") as page:
                 return page.read().decode() == f"{number} {number}"
             return False
 

@@ -12,7 +12,6 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
-from urllib.request import urlopen
 
 import pytest
 
@@ -29,6 +28,7 @@ from tests.support.servers import (
     single_member,
     start_all,
 )
+from tests.support.urls import open_url
 
 EXAMPLES = ROOT / "docs/python/examples"
 # The leadership TTL, which allows for a three-second delay on a loaded machine.
@@ -171,7 +171,7 @@ def test_fastapi_example_registers_instances_elects_a_leader_and_reloads_setting
     def fetch(address, path="", data=None):
         with (
             contextlib.suppress(OSError),
-            urlopen(f"http://{address}/{path}", data) as it,
+            open_url(f"http://{address}/{path}", data) as it,
         ):
             return json.load(it)
         return {}

@@ -2,13 +2,13 @@
 
 import shutil
 import signal
-from urllib.request import urlopen
 
 from tests.support.docs_runner import DocsRunner, needs_clients
 from tests.support.pages import Line, named_block
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import HOST
 from tests.support.terminals import BackgroundProcess
+from tests.support.urls import open_url
 
 PAGE = "docs/operations/members.rst"
 
@@ -22,7 +22,7 @@ def wait_removed(reader: DocsRunner, member: BackgroundProcess) -> None:
 
 def is_healthy(port: str) -> bool:
     try:
-        with urlopen(f"http://{HOST}:{port}/health", timeout=5):
+        with open_url(f"http://{HOST}:{port}/health", timeout=5):
             return True
     except OSError:  # also for a status of 503
         return False

@@ -6,12 +6,12 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.support.servers import HOST, free_ports
+from tests.support.urls import open_url
 
 PIPE_BYTES = 4096
 
@@ -47,7 +47,7 @@ def test_member_serves_and_exits_while_its_log_is_blocked(tmp_path, command):
                 pass
         for _ in range(5):
             url = f"{client_url}/v2/keys/queue"
-            urlopen(url, b"value=1", timeout=WAIT_TIMEOUT_SECONDS).close()
+            open_url(url, b"value=1").close()
         process.send_signal(signal.SIGTERM)
         assert process.wait(WAIT_TIMEOUT_SECONDS) == 0
     finally:

@@ -7,13 +7,13 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 
 from tests.support.certificates import make_certificates
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import HOST, free_ports
+from tests.support.urls import open_url
 
 NOBODY = 65534
 
@@ -104,9 +104,7 @@ def test_keys_are_read_and_low_ports_bound_before_root_is_dropped(directory):
     assert (directory / "default.kvd").stat().st_uid == NOBODY
     context = ssl.create_default_context(cafile=directory / "ca.pem")
     context.check_hostname = False
-    with urlopen(
-        f"{url}/health", timeout=WAIT_TIMEOUT_SECONDS, context=context
-    ) as health:
+    with open_url(f"{url}/health", context=context) as health:
         assert health.status == 200
     # Files that the user may read are still reloaded.
     (directory / "server.pem").chmod(0o644)

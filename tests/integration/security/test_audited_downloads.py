@@ -2,15 +2,16 @@
 
 import json
 from base64 import b64encode
-from urllib.request import Request, urlopen
+from urllib.request import Request
 
 from kvd.testing import MemberProcess
+from tests.support.urls import open_url
 
 
 def test_downloads_of_backups_and_snapshots_are_audited_with_their_user(tmp_path):
     def fetch(path, message=None, **headers):
         body = None if message is None else json.dumps(message).encode()
-        with urlopen(Request(member.url + path, body, headers)) as response:
+        with open_url(Request(member.url + path, body, headers)) as response:
             return response.read()
 
     log, root = tmp_path / "audit.log", {"name": "root", "password": "p"}

@@ -7,7 +7,6 @@ import contextlib
 import socket
 import ssl
 import time
-import urllib.request
 
 import pytest
 
@@ -30,6 +29,7 @@ from tests.support.tls_members import (
     secure_port,
     tls_cluster,
 )
+from tests.support.urls import open_url
 
 
 @pytest.fixture
@@ -210,9 +210,7 @@ def test_member_starts_with_k3s_etcd_configuration(files, tmp_path):
         start_all([server])
         url = f"https://{HOST}:{port}/health"
         context = files.context("anna")
-        with urllib.request.urlopen(
-            url, timeout=WAIT_TIMEOUT_SECONDS, context=context
-        ) as response:
+        with open_url(url, context=context) as response:
             assert response.status == 200
         assert not is_rejected(server, context)
         assert '"level":"warn"' not in server.wait_for_log("ready to serve")
@@ -282,9 +280,7 @@ def test_certificate_common_name_identifies_the_user(files, members, make):
 def test_shutdown_does_not_wait_for_hanging_tls_clients(files, members):
     (server,) = members(1)
     port = secure_port(server)
-    with urllib.request.urlopen(
-        f"{server.url}/metrics", timeout=WAIT_TIMEOUT_SECONDS
-    ) as page:
+    with open_url(f"{server.url}/metrics") as page:
         metrics = page.read().decode()
     for option in ("cert-file", "trusted-ca-file", "peer-cert-file"):
         assert f'kvd_certificate_days_left{{file="{option}"}} ' in metrics, option

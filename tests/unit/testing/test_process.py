@@ -6,7 +6,7 @@ import socket
 import subprocess
 import sys
 from urllib.error import HTTPError
-from urllib.request import Request, urlopen
+from urllib.request import Request
 
 import pytest
 
@@ -15,6 +15,7 @@ from kvd.testing import MemberProcess, ServerFailed
 from kvd.testing.servers import Server
 from tests.support.forked_member import ForkedMember
 from tests.support.servers import call_v3
+from tests.support.urls import open_url
 
 LIMIT_SECONDS = 120
 
@@ -47,7 +48,7 @@ def member(running):
 def call_v2(member, key, method="GET", body=None):
     headers = {"Content-Type": "application/x-www-form-urlencoded"}
     request = Request(f"{member.url}/v2/{key}", body, headers, method=method)
-    with urlopen(request, timeout=LIMIT_SECONDS) as response:
+    with open_url(request, timeout=LIMIT_SECONDS) as response:
         return response.read()
 
 
@@ -112,9 +113,8 @@ def test_clear_deletes_hidden_v2_keys(member):
 
     member.clear()
 
-    with pytest.raises(HTTPError, match="404") as missing:
+    with pytest.raises(HTTPError, match="404"):
         value(member, "_hidden")
-    missing.value.close()
 
 
 def test_clear_deletes_a_key_whose_lease_is_shared(member):
@@ -146,11 +146,10 @@ def test_reset_replaces_a_member_whose_data_cannot_be_cleared(member):
     guest = b'{"role": "guest", "revoke": {"kv": {"read": ["/*"], "write": ["/*"]}}}'
     request = Request(f"{member.url}/v2/auth/roles/guest", guest, method="PUT")
     request.add_header("Authorization", "Basic cm9vdDpzZWNyZXQ=")
-    with urlopen(request, timeout=LIMIT_SECONDS):
+    with open_url(request, timeout=LIMIT_SECONDS):
         pass
-    with pytest.raises(HTTPError, match="401") as rejected:
+    with pytest.raises(HTTPError, match="401"):
         keys(member)
-    rejected.value.close()
     with pytest.raises(ServerFailed, match="cannot be listed: 401"):
         member.clear()
 
