@@ -14,6 +14,12 @@ FILE_BYTES_MAX = 64 << 10
 SECRET_OPTIONS = frozenset({"auth-token", "discovery-password", "discovery-user"})
 """The options whose values can contain a password, and are never quoted."""
 
+DEFAULT_PREFIX = "KVD_DEFAULT_"
+"""The prefix of the environment variables that replace an option's default."""
+
+VARIABLE = "environment variable"
+"""How :attr:`Setting.where` starts if the source is the environment."""
+
 _LOGGED_CHARS_MAX = 100
 # A shorter piece of a password is not hidden, because it would match ordinary words.
 _HIDDEN_PIECE_CHARS_MIN = 4
