@@ -6,6 +6,7 @@ from collections.abc import Set as AbstractSet
 from kvd.base.gocompat.urls import UrlAddress, normalize_ip, parse_address
 from kvd.config import Config
 from kvd.config.setting import Setting, format_problem
+from kvd.errors import ConfigError
 
 type ResolvedUrls = Mapping[str, AbstractSet[UrlAddress]]
 """Maps each URL to the addresses that it resolves to."""
@@ -128,3 +129,14 @@ def _unmatched_urls(urls: ResolvedUrls, others: ResolvedUrls) -> ResolvedUrls:
         for url, addresses in urls.items()
         if other_addresses.isdisjoint(addresses)
     }
+
+
+def reject_bootstrap(config: Config, why_not_new: str) -> None:
+    """
+    Let an empty member continue only if its disk is there, or if it joins a cluster.
+
+    :param why_not_new: why the disk may be missing, or an empty string.
+    :raises ConfigError: with that reason.
+    """
+    if why_not_new and config.initial_cluster_state != "existing":
+        raise ConfigError(why_not_new)
