@@ -105,8 +105,8 @@ def choose_interpreter(wanted: str) -> str:
         major, minor = found[0]["version"]
         have = f"{found[0]['path']} is {major}.{minor}"
     raise SetupError(
-        f"kvd needs Python 3.15 or newer, but {have}; install it, for example with "
-        "uv or micromamba, and select it: make run PYTHON=/path/to/python3.15"
+        f"kvd needs Python 3.15 or newer, but {have}; install it as README.rst shows, "
+        "or select it: make run PYTHON=/path/to/python3.15"
     )
 
 

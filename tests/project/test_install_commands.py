@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.support.pages import ROOT
+from tests.support.pages import ROOT, named_block
 
 BY_NAME = re.compile(
     r"\b(?:pipx?|uv tool|uv pip|uv)\s+(?:install|add|run)\b[^\n|;&`]*?"
@@ -30,3 +30,9 @@ def test_pattern_tells_a_name_from_a_path(command, is_by_name):
 def test_no_page_script_or_message_installs_kvd_by_name():
     files = [file for pattern in SEARCHED for file in ROOT.glob(pattern)]
     assert [file for file in files if BY_NAME.search(file.read_text())] == []
+
+
+def test_installation_guide_gets_python_as_the_tested_readme_does():
+    pages = ("README.rst", "docs/operations/installation.rst")
+    readme, guide = (named_block(page, "prerequisites").text for page in pages)
+    assert guide == readme

@@ -98,16 +98,12 @@ def chroot(root: Path, user: str) -> list[str]:
     return [*with_mounts, "chroot", f"--userspec={user}", str(root)]
 
 
-def clean_debian(release: str, packages: str, root: Path) -> Path:
-    """Create a minimal Debian root with Python, and clones for root and a user."""
-    if os.geteuid() != 0 or missing_tools("debootstrap", "micromamba"):
-        pytest.skip("needs root, debootstrap and micromamba")
+def bare_debian(release: str, packages: str, root: Path) -> Path:
+    """Create a minimal Debian root without Python, with clones for root and a user."""
+    if os.geteuid() != 0 or missing_tools("debootstrap"):
+        pytest.skip("needs root and debootstrap")
     run("debootstrap", "--variant=minbase", f"--include={packages}", release, root)
     shutil.copy(f"/{AUTHORITIES}", root / AUTHORITIES)
-    run("bash", ROOT / "tools/install_python.sh", root, PYTHON_PREFIX)
-    name = f"python{SUPPORTED[0]}"  # uv does not install a python3 either
-    (root / "usr/local/bin" / name).symlink_to(f"{PYTHON_PREFIX}/bin/{name}")
-    shutil.copy(shutil.which("micromamba"), root / "usr/local/bin")
     # Debian's installer creates /etc/hosts, but debootstrap does not.
     (root / "etc/hosts").write_text("127.0.0.1 localhost\n")
     root.chmod(0o755)  # non-root users need access too
@@ -115,4 +111,16 @@ def clean_debian(release: str, packages: str, root: Path) -> Path:
     for home in ("root", "home/reader"):
         run("git", "clone", "-q", ROOT, root / home / "kvd")
     run("chroot", root, "chown", "-R", "reader:", "/home/reader")
+    return root
+
+
+def clean_debian(release: str, packages: str, root: Path) -> Path:
+    """Create a minimal Debian root, and add the Python of kvd's packages."""
+    if missing_tools("micromamba"):
+        pytest.skip("needs micromamba")
+    bare_debian(release, packages, root)
+    run("bash", ROOT / "tools/install_python.sh", root, PYTHON_PREFIX)
+    name = f"python{SUPPORTED[0]}"  # the README does not link a python3 either
+    (root / "usr/local/bin" / name).symlink_to(f"{PYTHON_PREFIX}/bin/{name}")
+    shutil.copy(shutil.which("micromamba"), root / "usr/local/bin")
     return root

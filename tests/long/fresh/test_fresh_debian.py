@@ -1,9 +1,10 @@
 """
-Runs ``make test``, the README and the installation guide on a minimal Debian.
+Runs ``make test``, the builds and the migration guide on a minimal Debian.
 
 ``make fresh`` runs this as root. It builds a root file system for each release with
 ``debootstrap``. It takes minutes, and needs the network and the default ports (2379,
-12379 and so on). ``test_packages.py`` has the tests of the packages.
+12379 and so on). ``test_packages.py`` has the tests of the packages, and
+``test_newcomer.py`` follows the README.
 """
 
 import re
@@ -53,10 +54,6 @@ def test_make_run_and_make_test_need_only_the_prerequisites(
         reader.type([Line(".venv/bin/kvctl get greeting", "greeting\nhello\n")])
     finally:
         reader.kill()
-
-
-def test_readme_commands_work_for_a_non_root_user_on_a_fresh_debian_system(newcomer):
-    newcomer("reader").follow(steps("README.rst"))
 
 
 def test_install_guide_builds_a_package_from_a_clone(newcomer):
