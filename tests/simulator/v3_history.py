@@ -14,10 +14,10 @@ from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.machine import V3, run_to_completion
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.mvcc.store import Store
-from kvd.store.mvcc.watchers import FAILED
 from kvd.store.protobuf.messages import RangeRequest
 from tests.simulator.event_log import BUMPED_MIN
 from tests.simulator.invariants import Violated
+from tests.support.watch_listener import Listener
 
 if TYPE_CHECKING:
     from tests.simulator.member import CheckedRun
@@ -104,16 +104,14 @@ class V3History:
                 self._check(revision, list(iter_changes(store.log.at(revision))), name)
             applied = store.revision
 
-        def delivered(changes: list[bytes], up_to: int) -> bool:
+        def watch_again() -> None:
+            """Continue after a snapshot replaced the history that the watch needed."""
             nonlocal next_revision
-            if up_to == FAILED:
-                return True
-            if not changes:  # a snapshot replaced the history that the watch needed
-                next_revision = v3.revision + 1
-                v3.watchers.watch(
-                    EVERYTHING, position=next_revision, callback=delivered
-                )
-                return True
+            next_revision = v3.revision + 1
+            v3.watchers.watch(EVERYTHING, position=next_revision, listener=listener)
+
+        def delivered(changes: list[bytes], _up_to: int) -> bool:
+            nonlocal next_revision
             for revision, group in _by_revision(changes):
                 if revision != next_revision:
                     raise Violated(
@@ -124,7 +122,8 @@ class V3History:
             return True
 
         v3.observe_changes(record_change)
-        v3.watchers.watch(EVERYTHING, position=2, callback=delivered)
+        listener = Listener(on_changes=delivered, on_compacted=watch_again)
+        v3.watchers.watch(EVERYTHING, position=2, listener=listener)
 
     def _may_bump_to(self, revision: int) -> bool:
         """

@@ -14,31 +14,15 @@ history::
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Hashable, Iterator
 from itertools import islice
-from typing import Final
+from typing import Final, Protocol
 
 from kvd.store.mvcc.history_skipper import HistorySkipper
 from kvd.store.mvcc.interval_tree import IntervalTree
 from kvd.store.mvcc.intervals import Interval
 from kvd.store.mvcc.records import key_of, mod_revision_of
 from kvd.store.mvcc.store import Store
-
-type Callback = Callable[[list[bytes], int], bool]
-"""
-The callback through which a watcher receives its events.
-
-Its arguments are a list of key changes, and the revision up to which the watcher has
-now seen everything. Changes arrive in order, exactly once and in whole revisions. The
-list may be shared with other watchers. If the callback returns False, the watcher is
-paused, and receives the same changes again when it resumes.
-
-An empty list means that the watcher was canceled. Either the revision that it needed
-was compacted, or a bug prevented the delivery, in which case the revision argument is
-``FAILED``.
-"""
-
-FAILED: Final = -1
 
 NEVER: Final = 1 << 62
 """A sentinel revision number that is higher than any real revision."""
@@ -83,6 +67,26 @@ later reactor iterations.
 """
 
 
+class WatchListener(Protocol):
+    """Receives what happens to a watcher."""
+
+    def on_changes(self, changes: list[bytes], revision: int, /) -> bool:
+        """
+        Receive key changes, which arrive in order, exactly once and in whole revisions.
+
+        :param changes: at least one. The list may be shared with other watchers.
+        :param revision: up to which the watcher has now seen everything.
+        :returns: False to pause the watcher, which receives the same changes again when
+            it resumes.
+        """
+
+    def on_compacted(self) -> None:
+        """Note that delivery has stopped, because the next revision was compacted."""
+
+    def on_failed(self) -> None:
+        """Note that delivery has stopped because of a bug."""
+
+
 class Watcher:
     """
     A v3 watcher of a key interval.
@@ -90,21 +94,26 @@ class Watcher:
     :ivar position: the next revision that the watcher needs. While the watcher belongs
         to a :class:`WatcherGroup`, only the group's position advances, and the higher
         of the two applies.
-    :ivar callback: receives the events. It is None once the watcher is canceled.
+    :ivar listener: None once the watcher is canceled.
     :ivar owner: identifies whose CPU time the watcher catches up with, or is None to
         share that work with all clients. It must not change while the watcher is behind
         and not paused.
     """
 
-    __slots__ = ("callback", "key_range", "owner", "position")
+    __slots__ = ("key_range", "listener", "owner", "position")
 
     def __init__(
-        self, key_range: Interval, *, position: int, callback: Callback, owner: Hashable
+        self,
+        key_range: Interval,
+        *,
+        position: int,
+        listener: WatchListener,
+        owner: Hashable,
     ) -> None:
         self.owner = owner
         self.key_range: Final = key_range
         self.position = position
-        self.callback: Callback | None = callback
+        self.listener: WatchListener | None = listener
 
 
 class _WatcherIndex:
@@ -217,7 +226,7 @@ class WatcherGroup:
     :param matches_max: see :data:`MATCHES_MAX`.
     :param skipper: lets the group skip revisions, or None to read all of them.
     :ivar position: the next revision to match against the watchers.
-    :ivar first_undelivered: the oldest revision that a watcher's callback could not
+    :ivar first_undelivered: the oldest revision that a watcher's listener could not
         accept. The state machine reads and resets this after each batch.
     """
 
@@ -425,19 +434,23 @@ class WatcherGroup:
 
     def _notify(self, watcher: Watcher, changes: list[bytes]) -> None:
         """
-        Pass changes to a watcher's callback; remove the watcher if it declines them.
+        Pass changes to a watcher's listener; remove the watcher if it declines them.
+
+        :param changes: empty if :meth:`cancel_compacted_watchers` queued the delivery.
         """
-        callback = watcher.callback
-        if callback is None:  # The watcher was canceled after this delivery started.
+        listener = watcher.listener
+        if listener is None:  # The watcher was canceled after this delivery started.
             return
         if not changes:
             self.remove(watcher)
-        elif watcher.position > self._first_queued:
+            listener.on_compacted()
+            return
+        if watcher.position > self._first_queued:
             first = bisect_left(changes, watcher.position, key=mod_revision_of)
             if first == len(changes):
                 return
             changes = changes[first:] if first else changes
-        if not callback(changes, self.position - 1) and changes:
+        if not listener.on_changes(changes, self.position - 1):
             watcher.position = mod_revision_of(changes[0])
             self.first_undelivered = min(self.first_undelivered, watcher.position)
             self.remove(watcher)

@@ -35,7 +35,7 @@ from kvd.store.mvcc.intervals import FROM_KEY, Interval
 from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.rpc_errors import Rejection, Status
 from kvd.store.mvcc.watch_hub import Resumption
-from kvd.store.mvcc.watchers import FAILED, Watcher
+from kvd.store.mvcc.watchers import Watcher
 from kvd.store.protobuf.messages import (
     WatchCreateRequest,
     WatchResponse,
@@ -132,18 +132,12 @@ class OpenWatcher(BaseWatcher):
             service.enable_progress_notify(self, position)
         if position < hub.oldest_watchable_revision:
             self._watcher = Watcher(
-                self.key_range,
-                position=position,
-                callback=self._on_changes,
-                owner=owner,
+                self.key_range, position=position, listener=self, owner=owner
             )
             self._skip_compacted_history()
         else:
             self._watcher = hub.watch(
-                self.key_range,
-                position=position,
-                callback=self._on_changes,
-                owner=owner,
+                self.key_range, position=position, listener=self, owner=owner
             )
             service.schedule_catch_up(owner, self._call.flow)
 
@@ -209,7 +203,7 @@ class OpenWatcher(BaseWatcher):
             return
         watcher, changes = cast(Watcher, self._watcher), resumption.changes
         # A watcher that cannot send the changes is paused, and later repeats the proof.
-        if not changes or self._on_changes(changes, watcher.position):
+        if not changes or self.on_changes(changes, watcher.position):
             watcher.position = resumption.position
             self.resume()
 
@@ -272,21 +266,13 @@ class OpenWatcher(BaseWatcher):
         if self.is_up_to_date and not self._call.outlet.is_blocked:
             self._call.send(WatchResponse(watch_id=self.watch_id))
 
-    def _on_changes(self, changes: list[bytes], revision: int) -> bool:
-        """
-        Deliver changes from the store; see :data:`kvd.store.mvcc.watchers.Callback`.
+    # The store calls the next three methods. They never raise, so that an internal
+    # error ends this client's call instead of stopping the member.
 
-        Never raises, so that an internal error ends this client's call instead of
-        stopping the member.
-        """
+    def on_changes(self, changes: list[bytes], revision: int) -> bool:
+        """Send changes to the client, or return False to be paused."""
         outlet = self._call.outlet
         try:
-            if revision == FAILED:
-                self._call.fail()
-                return True
-            if not changes:
-                self._skip_compacted_history()
-                return True
             if (
                 self._permissions_stamp is not self._service.store.accounts.stamp
                 and self._cancel_if_denied()
@@ -306,6 +292,18 @@ class OpenWatcher(BaseWatcher):
             _log.failure("internal error while sending events to a watcher")
             self._call.fail()
         return True
+
+    def on_compacted(self) -> None:
+        """Skip the compacted history if that loses no event, or cancel the watcher."""
+        try:
+            self._skip_compacted_history()
+        except Exception:  # noqa: BLE001 -- a bug must not stop the member
+            _log.failure("internal error while sending events to a watcher")
+            self._call.fail()
+
+    def on_failed(self) -> None:
+        """End the call, because the store could not deliver its changes."""
+        self._call.fail()
 
     def _send(self, changes: list[bytes], revision: int) -> None:
         service = self._service

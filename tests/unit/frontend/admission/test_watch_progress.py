@@ -5,6 +5,7 @@ import pytest
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.watchers import CALLBACKS_MAX
 from kvd.store.protobuf import messages as pb
+from tests.support.watch_listener import Listener
 
 
 @pytest.mark.parametrize("is_periodic", [False, True])
@@ -14,7 +15,7 @@ def test_watch_progress_is_reported_during_steady_writes_to_a_key_with_many_watc
     member = start_member(watch_progress_notify_interval=100)
     for _ in range(CALLBACKS_MAX + 1):
         member.v3.watchers.watch(
-            interval(b"busy", b""), position=2, callback=lambda *_: True
+            interval(b"busy", b""), position=2, listener=Listener()
         )
     writer, client = member.connect("writer"), member.connect("client")
 

@@ -4,6 +4,7 @@ import pytest
 
 from kvd.frontend.space.garbage_collector import POLL_SECONDS, STALLED_WATCHER_POLLS
 from kvd.store.protobuf import messages as pb
+from tests.support.watch_listener import Listener
 from tests.unit.frontend.v3.harness import ServiceHarness
 
 
@@ -38,7 +39,9 @@ def test_compacted_history_is_freed_without_any_writes(harness):
 def test_stalled_watcher_delays_freeing_compacted_history_only_briefly(harness):
     collection = harness.context.quota.collector
     collection.start()
-    harness.v3.watchers.watch((b"a", b"b"), position=2, callback=lambda *_: False)
+    harness.v3.watchers.watch(
+        (b"a", b"b"), position=2, listener=Listener(lambda *_: False)
+    )
     for _ in range(3):
         apply(harness, put=pb.PutRequest(key=b"a", value=b"x" * 100))
     while harness.v3.publish():
@@ -58,7 +61,9 @@ def test_physical_compaction_waits_until_the_history_is_freed(harness, holder):
     collector.start()
     snapshot = v3.snapshot() if holder == "snapshot" else None
     v3.watchers.watch(
-        (b"a", b"b"), position=2, callback=lambda *_: holder != "stalled watcher"
+        (b"a", b"b"),
+        position=2,
+        listener=Listener(lambda *_: holder != "stalled watcher"),
     )
     for _ in range(3):
         apply(harness, put=pb.PutRequest(key=b"a", value=b"x" * 100))

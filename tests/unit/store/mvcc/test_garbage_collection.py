@@ -13,6 +13,7 @@ from kvd.store.mvcc.records import mod_revision_of
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import IncrementalApply
 from tests.support.sizes import random_runs
+from tests.support.watch_listener import Listener
 
 from .conftest import Model, Subject, finished
 
@@ -187,7 +188,7 @@ def test_prev_kv_lookup_never_returns_a_wrong_value_during_garbage_collection(
     subject.v3.watchers.watch(
         (b"a", b"b"),
         position=3,
-        callback=lambda *arguments: received.append(arguments) or True,
+        listener=Listener(lambda *arguments: received.append(arguments) or True),
     )
     while subject.v3.watchers.notify_unsynced():
         pass
@@ -227,7 +228,7 @@ def test_deleting_all_keys_and_compacting_frees_all_space(subject):
     subject.v3.watchers.watch(
         (b"", None),
         position=revision,
-        callback=lambda changes, _: received.extend(changes) or True,
+        listener=Listener(lambda changes, _: received.extend(changes) or True),
     )
     while subject.v3.watchers.notify_unsynced() or subject.v3.publish():
         pass
@@ -256,7 +257,9 @@ class SlowWatchClient:
         self.before = []
         self.accepts = True
         self.watcher = self.v3.watchers.watch(
-            (b"a", b"b"), position=2, callback=self.on_changes
+            (b"a", b"b"),
+            position=2,
+            listener=Listener(self.on_changes, self.on_compacted),
         )
         for _ in range(5):
             self.subject.put(b"a", b"v" * 100)
@@ -266,11 +269,12 @@ class SlowWatchClient:
 
     def on_changes(self, changes, _revision):
         if self.accepts:
-            self.heard += [mod_revision_of(change) for change in changes] or [
-                "compacted"
-            ]
+            self.heard += [mod_revision_of(change) for change in changes]
             self.before += map(self.v3.watchers.previous_record, changes)
         return self.accepts
+
+    def on_compacted(self):
+        self.heard.append("compacted")
 
     def take_the_rest(self):
         while self.v3.has_garbage:
@@ -378,7 +382,10 @@ def test_watcher_that_replays_compacted_history_is_canceled_if_writes_need_space
     v3.watchers.watch(
         (b"a", b"b"),
         position=2,
-        callback=lambda changes, _: batches.append(len(changes)) is None,
+        listener=Listener(
+            on_changes=lambda changes, _: batches.append(len(changes)) is None,
+            on_compacted=lambda: batches.append("compacted"),
+        ),
         owner="client",
     )
     subject.compact(v3.revision)
@@ -389,15 +396,13 @@ def test_watcher_that_replays_compacted_history_is_canceled_if_writes_need_space
     )
     while v3.watchers.notify_unsynced("client"):
         pass
-    assert batches == [0 if needs_space else 5]
+    assert batches == ["compacted" if needs_space else 5]
 
 
 def test_canceled_watcher_leaves_no_backlog(subject):
     v3 = subject.v3
     subject.put(b"a")
-    v3.watchers.cancel(
-        v3.watchers.watch((b"a", b"b"), position=2, callback=lambda *_: True)
-    )
+    v3.watchers.cancel(v3.watchers.watch((b"a", b"b"), position=2, listener=Listener()))
     assert not v3.watchers.notify_unsynced()
     assert not v3.watchers.is_catching_up(None)
 

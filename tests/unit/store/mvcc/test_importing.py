@@ -15,6 +15,7 @@ from kvd.store.mvcc.importing import (
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.protobuf import messages as pb
 from tests.support.sizes import random_runs
+from tests.support.watch_listener import Listener
 from tests.unit.store.mvcc.conftest import Subject, finished
 
 
@@ -40,7 +41,8 @@ def watch(subject, position):
         received.append(changes)
         return True
 
-    subject.v3.watchers.watch(EVERYTHING, position=position, callback=receive)
+    listener = Listener(receive, on_compacted=lambda: received.append([]))
+    subject.v3.watchers.watch(EVERYTHING, position=position, listener=listener)
     return received
 
 

@@ -12,6 +12,7 @@ from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
 from tests.support.sizes import sized
+from tests.support.watch_listener import Listener
 
 from .conftest import Subject, finished
 
@@ -256,7 +257,7 @@ def test_watcher_gets_all_of_a_revision_despite_a_snapshot_restore_mid_delivery(
         subject.v3.watchers.watch(
             (b"0", b"a"),
             position=keys + 2,
-            callback=lambda changes, _: received.append(len(changes)) or True,
+            listener=Listener(lambda changes, _: received.append(len(changes)) or True),
         )
 
     deliver = subject.v3.watchers.notify_unsynced if late else subject.v3.publish

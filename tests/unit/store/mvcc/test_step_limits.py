@@ -18,6 +18,7 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
 from tests.support.reactor_timing import ITERATION_MAX_MS, longest_iteration_ms
+from tests.support.watch_listener import Listener
 
 from .conftest import Subject, finished
 
@@ -164,9 +165,7 @@ def test_no_phase_of_deleting_all_keys_blocks_the_reactor_for_long(chunks):
 
     def run(iteration):
         v3 = copied(chunks)
-        v3.watchers.watch(
-            (b"", None), position=v3.revision + 1, callback=lambda *_: True
-        )
+        v3.watchers.watch((b"", None), position=v3.revision + 1, listener=Listener())
         done = []
 
         def deleting():

@@ -12,6 +12,7 @@ from kvd.store.mvcc.results import DeleteResult, PutResult
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import IncrementalApply
 from tests.support.sizes import random_runs
+from tests.support.watch_listener import Listener
 
 from .conftest import Subject, finished
 
@@ -133,7 +134,7 @@ def test_transaction_creates_one_revision_with_its_changes_in_order(subject):
     subject.v3.watchers.watch(
         (b"\0", None),
         position=3,
-        callback=lambda *arguments: bool(received.append(arguments)) or True,
+        listener=Listener(lambda *arguments: bool(received.append(arguments)) or True),
     )
     while subject.v3.watchers.notify_unsynced():
         pass

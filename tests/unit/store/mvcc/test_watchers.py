@@ -9,6 +9,7 @@ from kvd.store.mvcc.records import mod_revision_of
 from kvd.store.mvcc.watchers import prefix_range_end
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
+from tests.support.watch_listener import Listener
 
 from .conftest import Subject
 from .watcher_helpers import RecordingWatcher, deliver_all, put
@@ -167,7 +168,9 @@ def test_large_deletion_is_delivered_to_a_thousand_watchers_in_few_batches(subje
         subject.v3.watchers.watch(
             (b"0", b"a"),
             position=subject.v3.revision + 1,
-            callback=lambda changes, _: recorders.append(len(changes)) or True,
+            listener=Listener(
+                lambda changes, _: recorders.append(len(changes)) or True
+            ),
         )
 
     for _ in range(1000):
@@ -204,7 +207,7 @@ def record_deliveries(subject, count, *, position=2):
         subject.v3.watchers.watch(
             interval(b"a", b""),
             position=position,
-            callback=lambda changes, _: deliveries.append(changes) or True,
+            listener=Listener(lambda changes, _: deliveries.append(changes) or True),
         )
     return deliveries
 
@@ -370,7 +373,9 @@ def test_watcher_gets_previous_key_values_despite_a_compaction(subject):
         return True
 
     def watch():
-        subject.v3.watchers.watch((b"a", b"b"), position=4, callback=on_changes)
+        subject.v3.watchers.watch(
+            (b"a", b"b"), position=4, listener=Listener(on_changes)
+        )
 
     put(subject, b"a")
     put(subject, b"a")
@@ -395,15 +400,16 @@ def test_callback_exception_cancels_only_the_watchers_being_notified_with_it(
     deliver_all(subject)
     ended = []
 
-    def on_changes(changes, revision):
-        if changes:
-            raise ZeroDivisionError
-        ended.append(revision)
-        subject.v3.watchers.cancel(others.pop())
-        return True
+    def on_changes(_changes, _revision):
+        raise ZeroDivisionError
 
+    def on_failed():
+        ended.append("failed")
+        subject.v3.watchers.cancel(others.pop())
+
+    listener = Listener(on_changes, on_failed=on_failed)
     others = [
-        subject.v3.watchers.watch((b"a", b"b"), position=position, callback=on_changes)
+        subject.v3.watchers.watch((b"a", b"b"), position=position, listener=listener)
         for _ in range(4)
     ]
     unaffected = RecordingWatcher(subject, b"a", position=5 - position)
@@ -411,7 +417,7 @@ def test_callback_exception_cancels_only_the_watchers_being_notified_with_it(
     with pytest.raises(WatchersFailed) as raised:
         deliver_all(subject)
     assert isinstance(raised.value.__context__, ZeroDivisionError)
-    assert ended == [watchers.FAILED] * 2, "the others were canceled meanwhile"
+    assert ended == ["failed"] * 2, "the others were canceled meanwhile"
     deliver_all(subject)
     later = RecordingWatcher(subject, b"a")
     subject.put(b"a")
@@ -443,11 +449,8 @@ def test_many_watchers_of_compacted_revisions_are_canceled_in_small_batches(subj
 
 
 def test_watcher_added_after_a_delivery_failure_is_unaffected(subject):
-    def on_changes(changes, revision):
-        subject.v3.watchers.cancel(first)
-        return True
-
-    first = subject.v3.watchers.watch((b"a", b"b"), position=2, callback=on_changes)
+    listener = Listener(on_failed=lambda: subject.v3.watchers.cancel(first))
+    first = subject.v3.watchers.watch((b"a", b"b"), position=2, listener=listener)
     subject.put(b"a")
     changes = {b"a": b""}
     subject.v3.watchers._live._unmatched_changes = iter(

@@ -3,6 +3,7 @@
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.protobuf import messages as pb
+from tests.support.watch_listener import Listener
 
 
 class RecordingWatcher:
@@ -15,7 +16,7 @@ class RecordingWatcher:
         self.watcher = subject.v3.watchers.watch(
             interval(key, end),
             position=position or subject.v3.revision + 1,
-            callback=self.on_changes,
+            listener=Listener(self.on_changes, self.on_compacted),
         )
 
     def on_changes(self, changes, _revision):
@@ -24,9 +25,13 @@ class RecordingWatcher:
                 f"{'-' if is_deletion(item) else '+'}{key_of(item).decode()}"
                 f"{mod_revision_of(item)}"
                 for item in changes
-            ] or ["compacted"]
+            ]
             self.then()
         return self.accepts
+
+    def on_compacted(self):
+        self.received.append("compacted")
+        self.then()
 
 
 def put(subject, *keys):

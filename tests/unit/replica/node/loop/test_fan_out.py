@@ -12,6 +12,7 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.watchers import CALLBACKS_MAX
 from kvd.store.protobuf import messages as pb
 from kvd.store.v2.commands import Command, Op, encode_command
+from tests.support.watch_listener import Listener
 from tests.unit.replica.node.fakes import SYNC_SECONDS, FakeCluster
 
 MANY = CALLBACKS_MAX + 1
@@ -29,9 +30,11 @@ class FanOut:
         self.responses = []  # the number of events in each
         self.delays = []  # the time from each write's result to its event
         self._applied_at = []
-        v3.watchers.watch(interval(b"a", b""), position=2, callback=self._record)
+        v3.watchers.watch(
+            interval(b"a", b""), position=2, listener=Listener(self._record)
+        )
         for _ in range(watchers - 1):
-            v3.watchers.watch(interval(b"a", b""), position=2, callback=lambda *_: True)
+            v3.watchers.watch(interval(b"a", b""), position=2, listener=Listener())
 
     def _record(self, changes, _revision):
         self.responses.append(len(changes))
