@@ -6,7 +6,7 @@ keeps up, it receives changes as they are applied. Otherwise it falls behind, an
 catches up by reading the history from its position.
 """
 
-from abc import abstractmethod
+from abc import ABC, abstractmethod
 from collections.abc import Generator
 from math import inf
 from typing import Final, cast
@@ -20,15 +20,12 @@ from kvd.frontend.v3.calls import (
     Encoded,
     ResponseOutlet,
 )
+from kvd.frontend.v3.watch.event_cache import SHORT_CHANGES
+from kvd.frontend.v3.watch.progress import Notify
 from kvd.frontend.v3.watch.responses import (
     split_into_responses,
 )
-from kvd.frontend.v3.watch.shared import (
-    SHORT_CHANGES,
-    BaseCall,
-    BaseWatcher,
-    SharedState,
-)
+from kvd.frontend.v3.watch.shared import SharedState
 from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, Interval
@@ -48,7 +45,7 @@ _WATCH_ID: Final = field_tag(WatchResponse, "watch_id")
 _log: Final = Logger(__name__)
 
 
-class WatcherOwner(BaseCall):
+class WatcherOwner(ABC):
     """
     What a watcher needs from the call to which it belongs.
 
@@ -85,7 +82,7 @@ class WatcherOwner(BaseCall):
         """End the call after an internal error."""
 
 
-class OpenWatcher(BaseWatcher):
+class OpenWatcher:
     """
     One watcher of a call, from its ``created`` response to its ``canceled`` response.
 
@@ -107,7 +104,7 @@ class OpenWatcher(BaseWatcher):
         request: WatchCreateRequest,
         key_range: Interval,
     ) -> None:
-        super().__init__(call.flow.principal)
+        self.principal: Final = call.flow.principal
         self.watch_id: Final = watch_id
         self._id_field = _WATCH_ID + varint(watch_id) if watch_id else b""
         self.key_range: Final = key_range
@@ -118,7 +115,11 @@ class OpenWatcher(BaseWatcher):
         # The event types that the client has filtered out: False for puts, True for
         # deletions.
         self._unwanted = frozenset([bool(change) for change in request.filters])
-        self._wants_progress = request.progress_notify
+        # This is the watcher's key in ProgressNotifications. Binding the method once
+        # saves an allocation for each event.
+        self._notify: Notify | None = (
+            self._send_progress if request.progress_notify else None
+        )
         self._permissions_stamp = call.service.store.accounts.stamp
         self._watcher: Watcher | None = None
         self._encoding: Deferred[list[Encoded]] | None = None
@@ -127,9 +128,9 @@ class OpenWatcher(BaseWatcher):
     def start(self, position: int) -> None:
         """Start receiving changes from the revision ``position``."""
         service, hub = self._service, self._service.store.watchers
-        owner = service.catch_up_owner(self.principal)
-        if self._wants_progress:
-            service.enable_progress_notify(self, position)
+        owner = service.catch_up.owner_for(self.principal)
+        if self._notify is not None:
+            service.progress_notifications.add(self._notify, position)
         if position < hub.oldest_watchable_revision:
             self._watcher = Watcher(
                 self.key_range, position=position, listener=self, owner=owner
@@ -139,7 +140,7 @@ class OpenWatcher(BaseWatcher):
             self._watcher = hub.watch(
                 self.key_range, position=position, listener=self, owner=owner
             )
-            service.schedule_catch_up(owner, self._call.flow)
+            service.catch_up.schedule(owner, self._call.flow)
 
     def resume(self) -> None:
         """Resume receiving changes, now that the client is reading responses again."""
@@ -148,9 +149,9 @@ class OpenWatcher(BaseWatcher):
         if self._encoding is not None:
             self._call.waiting[self] = None
             return
-        self._watcher.owner = owner = self._service.catch_up_owner(self.principal)
+        self._watcher.owner = owner = self._service.catch_up.owner_for(self.principal)
         self._service.store.watchers.resume(self._watcher)
-        self._service.schedule_catch_up(owner, self._call.flow)
+        self._service.catch_up.schedule(owner, self._call.flow)
 
     def end(self) -> None:
         """Cancel the watcher and release its resources."""
@@ -165,6 +166,9 @@ class OpenWatcher(BaseWatcher):
         if proof is not None:
             proof.cancel()
         self._service.proofs.discard(self._call.flow, self)
+        notify, self._notify = self._notify, None
+        if notify is not None:
+            self._service.progress_notifications.discard(notify)
         self._call.remove_watcher(self)
 
     def _cancel_as_compacted(self) -> None:
@@ -186,9 +190,9 @@ class OpenWatcher(BaseWatcher):
             self._cancel_as_compacted()
             return
         self._call.on_watcher_fell_behind()
-        service.proofs.add(self._call.flow, self)
+        service.proofs.add(self._call.flow, self, self._start_proof)
 
-    def start_proof(self) -> None:
+    def _start_proof(self) -> None:
         """Prove that no event was lost, in the connection's share of the CPU time."""
         service, position = self._service, cast(Watcher, self._watcher).position
         steps = service.store.watchers.prove_idle(self.key_range, position)
@@ -259,7 +263,7 @@ class OpenWatcher(BaseWatcher):
             and store.watchers.is_synced(watcher)
         )
 
-    def send_progress(self) -> None:
+    def _send_progress(self) -> None:
         """
         Send a progress notification if the watcher is synced and the client is reading.
         """
@@ -315,9 +319,9 @@ class OpenWatcher(BaseWatcher):
             ]
             if not changes:
                 return
-        if self._wants_progress:
-            service.reset_idle_time(self)
-        events = service.encode_events(changes, previous=self._previous)
+        if self._notify is not None:
+            service.progress_notifications.reset_idle_time(self._notify)
+        events = service.event_cache.encode(changes, previous=self._previous)
         if events is not None:
             service.events_sent += len(changes)
             self._call.outlet.send(self._response_prefix(revision) + events)

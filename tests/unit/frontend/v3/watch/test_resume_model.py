@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvd.frontend.v3.watch import responses, shared
+from kvd.frontend.v3.watch import event_cache, responses
 from kvd.store.mvcc import history_skipper, machine, transaction
 from kvd.store.mvcc.intervals import contains, interval
 from kvd.store.protobuf import messages as pb
@@ -98,7 +98,7 @@ class Scenario:
     def __init__(self, random):
         self.random, self.model = random, Model()
         self.harness = WatchHarness()
-        self.harness.service._progress_seconds = 1
+        self.harness.service.progress_notifications._interval_seconds = 1
         self.v3 = self.harness.v3
         self.v3.watchers._matches_max = random.choice([1, 10, 2000])
         self.watches = []
@@ -202,7 +202,7 @@ def test_resumed_watches_match_a_plain_scan_of_the_history(seed, monkeypatch):
         (machine, "GC_STEP_CHANGES", 1),
         (machine, "STEP_KEYS", 0),
         (transaction, "STEP_KEYS", 1),
-        (shared, "SHORT_BYTES", 0),
+        (event_cache, "SHORT_BYTES", 0),
         (responses, "_BLOCK_EVENTS", 3),
         (responses, "CHUNK_BYTES", 100),
         (responses, "_STEP_EVENTS", 4),

@@ -8,11 +8,12 @@ import pytest
 from kvd.errors import WatchersFailed
 from kvd.frontend.v3.calls import Caller, ChunkedMessage, encoded_size, join_chunks
 from kvd.frontend.v3.long_responses import SHED_STREAM_ERROR
+from kvd.frontend.v3.watch import event_cache
+from kvd.frontend.v3.watch import progress as watch_progress
 from kvd.frontend.v3.watch import responses as watch_responses
 from kvd.frontend.v3.watch import service as watches
-from kvd.frontend.v3.watch import shared
 from kvd.frontend.v3.watch import watcher as watcher_module
-from kvd.frontend.v3.watch.shared import PROGRESS_SECONDS
+from kvd.frontend.v3.watch.progress import PROGRESS_SECONDS
 from kvd.net.admission.principals import Flow, Principal
 from kvd.net.http.exchange import ClientIdentity
 from kvd.store.membership.feature_level import NEWEST, RESUMABLE_WATCHES
@@ -38,7 +39,7 @@ def _long_revisions(monkeypatch):
     """
     Lower the limits so that two changes take several reactor iterations to encode.
     """
-    monkeypatch.setattr(shared, "SHORT_CHANGES", 1)
+    monkeypatch.setattr(event_cache, "SHORT_CHANGES", 1)
     monkeypatch.setattr(watcher_module, "SHORT_CHANGES", 1)
     monkeypatch.setattr(watch_responses, "_STEP_EVENTS", 1)
 
@@ -399,7 +400,7 @@ def test_noput_and_nodelete_filters_omit_events(harness):
 @pytest.fixture
 def _short_responses(monkeypatch):
     """Limit a response with several revisions to 100 bytes."""
-    monkeypatch.setattr(shared, "SHORT_BYTES", 50)
+    monkeypatch.setattr(event_cache, "SHORT_BYTES", 50)
     monkeypatch.setattr(watch_responses, "RESPONSE_BYTES", 100)
 
 
@@ -759,7 +760,7 @@ def test_large_revision_is_not_copied_for_each_watcher(harness):
 @pytest.fixture
 def checks(monkeypatch):
     """Lower the batch size to two watchers, and record each check of a watcher."""
-    monkeypatch.setattr(shared, "WATCHER_BATCH_MAX", 2)
+    monkeypatch.setattr(watch_progress, "WATCHER_BATCH_MAX", 2)
     monkeypatch.setattr(watches, "WATCHER_BATCH_MAX", 2)
     monkeypatch.setattr(watches, "FEW_WATCHERS", 2)
     counted = []
