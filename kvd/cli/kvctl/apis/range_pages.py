@@ -7,12 +7,11 @@ from pybase64 import b64decode
 
 from kvd.cli.kvctl.apis.gateway import Message
 from kvd.cli.kvctl.errors import CommandError
+from kvd.net.page_size import PageSize
 
 PAGE_BYTES_MAX: Final = 8 << 20
 """A larger response with several keys is abandoned, and requested in smaller pages."""
 _PAGE_BYTES: Final = 3 << 20
-"""The size that the keys and values of a page should have in base64."""
-_PAGE_GROWTH: Final = 4
 
 
 class Page(NamedTuple):
@@ -38,25 +37,27 @@ def read_pages(
         response, or 0 for the usual one.
     :raises CommandError: if a request for a single key fails.
     """
-    start, limit = request["key"], 1
+    start, size = request["key"], PageSize(1, keys_max, _PAGE_BYTES)
     while True:
-        bytes_max = PAGE_BYTES_MAX if limit > 1 else 0
+        bytes_max = PAGE_BYTES_MAX if size.keys > 1 else 0
         try:
-            response = read(request | {"key": start, "limit": limit}, bytes_max)
+            response = read(request | {"key": start, "limit": size.keys}, bytes_max)
         except CommandError:
-            if limit == 1:
-                raise
             # The page may have run into much larger values. That can also show as a
             # timeout, or as a request that the member sheds.
-            limit = 1
-            continue
+            if size.on_too_large():
+                continue
+            raise
         if not (kvs := response.get("kvs")):
             return
         yield Page(kvs, int(response.get("count", 0)))
         if not response.get("more"):
             return
         start = b64decode(kvs[-1]["key"]) + b"\0"
-        size = sum(len(kv["key"]) + len(kv.get("value", "")) for kv in kvs)
-        fitting = len(kvs) * _PAGE_BYTES // size
-        limit = max(1, min(_PAGE_GROWTH * limit, fitting, keys_max))
+        size.on_page(len(kvs), content_bytes(kvs))
         kvs.clear()
+
+
+def content_bytes(kvs: list[Message]) -> int:
+    """Return about the decoded size of the keys and values of raw messages."""
+    return sum(len(kv["key"]) + len(kv.get("value", "")) for kv in kvs) * 3 // 4

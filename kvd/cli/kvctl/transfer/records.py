@@ -19,7 +19,7 @@ import base64
 import binascii
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from json.encoder import encode_basestring, encode_basestring_ascii
 from typing import Any, Final, NamedTuple
 
@@ -43,8 +43,6 @@ The key that marks a cluster as the target of an unfinished migration.
 Its value is the source's cluster ID. The marker tells an interrupted migration's copy
 from a live cluster, and prevents its use as a source.
 """
-_PAGE_KEYS_MAX: Final = 2000
-_PAGE_BYTES: Final = 1 << 20
 _TTL_MAX: Final = 2**63 - 1
 _TOKENS_MAX: Final = 10_000
 _FEW_TOKENS: Final = re.compile(
@@ -373,9 +371,3 @@ def record_of_v2_node(
     value = encode_with_replacement(text)
     lossy = any(REPLACEMENT.encode() in data for data in (key, value))
     return Record(key, value, ttl=ttl, lossy=lossy, revisions=revisions)
-
-
-def next_page_limit(page: Sequence[Record]) -> int:
-    """Return how many v3 keys to request next, for a response of about 1 MiB."""
-    size = sum(len(record.key) + len(record.value or b"") for record in page)
-    return max(1, min(_PAGE_KEYS_MAX, len(page) * _PAGE_BYTES // size))

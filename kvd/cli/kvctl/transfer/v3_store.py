@@ -14,12 +14,7 @@ from kvd.cli.kvctl.transfer.clients import (
     run_concurrently,
     try_import,
 )
-from kvd.cli.kvctl.transfer.records import (
-    MARKER,
-    Record,
-    Revisions,
-    next_page_limit,
-)
+from kvd.cli.kvctl.transfer.records import MARKER, Record, Revisions
 from kvd.client import BadResponse
 from kvd.client.v3 import (
     Changes,
@@ -36,11 +31,15 @@ from kvd.client.v3 import (
     absent,
     prefix,
 )
+from kvd.net.page_size import PageSize
 
 _KEYS_PER_TXN: Final = 20
 """
 How many keys to read in one transaction. It is small, because values can be large.
 """
+_FIRST_PAGE_KEYS: Final = 100
+_PAGE_KEYS_MAX: Final = 2000
+_PAGE_BYTES: Final = 3 << 19
 _ATTEMPTS_MAX: Final = 3
 
 
@@ -237,33 +236,37 @@ class V3Store:
         return found.revision, self._scan(found.revision)
 
     async def _scan(self, revision: int) -> AsyncIterator[Record]:
-        keys, limit = prefix(self._first), 100
-        reading = Deferred.fromCoroutine(self._read_page(keys, limit, revision))
+        keys = prefix(self._first)
+        size = PageSize(_FIRST_PAGE_KEYS, _PAGE_KEYS_MAX, _PAGE_BYTES)
+        reading = Deferred.fromCoroutine(self._read_page(keys, size, revision))
         while True:
             page = await reading
             self.size = self.size or page.count
             records = [_kv_to_record(kv) for kv in page.kvs]
             if page.more:  # Prefetch the next page of keys while this one is processed.
                 keys = Interval(page.kvs[-1].key + b"\0", keys.end)
-                limit = next_page_limit(records)
-                reading = Deferred.fromCoroutine(self._read_page(keys, limit, revision))
+                size.on_page(
+                    len(page.kvs), sum(len(kv.key) + len(kv.value) for kv in page.kvs)
+                )
+                reading = Deferred.fromCoroutine(self._read_page(keys, size, revision))
             for record in records:
                 if record.key != self._marker_key:
                     yield record
             if not page.more:
                 return
 
-    async def _read_page(self, keys: Interval, limit: int, revision: int) -> Listing:
+    async def _read_page(
+        self, keys: Interval, size: PageSize, revision: int
+    ) -> Listing:
         """Read one page of keys, reducing the limit if the response is too large."""
         while True:
             try:
                 return await self._clients.send(
-                    self._clients.v3.range, keys, limit=limit, revision=revision
+                    self._clients.v3.range, keys, limit=size.keys, revision=revision
                 )
             except BadResponse:
-                if limit == 1:
+                if not size.on_too_large():
                     raise
-                limit = max(1, limit // 8)
 
     async def read_keys(self, keys: Sequence[bytes]) -> list[Record]:
         """Read the given keys, skipping those that do not exist."""
