@@ -5,12 +5,10 @@ The library takes several times as long to import as a simple command takes to r
 Only the commands that need its retries, watches or locks import this module.
 """
 
-import errno
 import os
-import re
 from collections.abc import Coroutine, Sequence
 from concurrent.futures import Future
-from typing import Any, Final, cast
+from typing import Any, cast
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -22,9 +20,9 @@ from kvd.cli.kvctl.errors import (
     CommandError,
     EndpointFailed,
     ErrorResponse,
-    Fault,
     KeysApiError,
     command_error,
+    describe_error,
 )
 from kvd.cli.kvctl.jobs import wait_for_result
 from kvd.client import (
@@ -39,9 +37,6 @@ from kvd.client import (
 )
 from kvd.client.bridge.background import reactor_thread
 from kvd.net.client_protocol import error_kinds
-
-_CONNECT_ERROR: Final = re.compile(r"[A-Z][\w ]++: (\d++): ([\w ]++)\.")
-"""Twisted's message for a failed connection, which ends with the system's."""
 
 
 def background_reactor() -> Reactor:
@@ -87,11 +82,10 @@ def with_dial_timeout(limits: Limits, seconds: float) -> Limits:
 
 
 def _endpoint_failure(attempt: Attempt) -> EndpointFailed:
-    if found := _CONNECT_ERROR.fullmatch(attempt.problem):
-        causes = [Fault.REFUSED] if int(found[1]) == errno.ECONNREFUSED else []
-        return EndpointFailed(
-            attempt.endpoint, found[2].lower(), *causes, connection=True
-        )
+    if attempt.errno is not None:
+        text, fault = describe_error(OSError(attempt.errno, os.strerror(attempt.errno)))
+        causes = [fault] if fault else []
+        return EndpointFailed(attempt.endpoint, text, *causes, connection=True)
     return EndpointFailed(
         attempt.endpoint, attempt.problem, *error_kinds(attempt.problem)
     )

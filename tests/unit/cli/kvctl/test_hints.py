@@ -1,9 +1,12 @@
 """Tests for kvctl's error messages and the hints that follow them."""
 
 import io
+from errno import ECONNREFUSED
 
 import pytest
 from twisted.internet.error import ConnectionRefusedError as Refused
+from twisted.internet.testing import MemoryReactorClock
+from twisted.python.failure import Failure
 
 from kvd.cli.kvctl import program
 from kvd.cli.kvctl.connection.library import library_error
@@ -19,7 +22,7 @@ from kvd.cli.kvctl.errors import (
     command_error,
 )
 from kvd.cli.kvctl.streams import Streams
-from kvd.client import Attempt, NoResponse
+from kvd.client import v3
 from kvd.net.client_protocol import ErrorKind
 from tests.support.stack import TOO_DEEP, call_on_fixed_stack
 from tests.unit.cli.kvctl.fake_transport import Terminal
@@ -107,9 +110,15 @@ def test_only_the_endpoints_that_were_reached_select_hints():
 
 
 def test_connection_error_of_the_client_library_is_worded_like_the_others():
-    problem = str(Refused(111, "Connection refused"))
-    error = library_error(NoResponse([Attempt("http://m1:1", problem)]), 1)
-    assert error.text == "http://m1:1: connection refused"
+    reactor, failures = MemoryReactorClock(), []
+    v3.Client(reactor, "http://10.0.0.1:1").get("/key").addErrback(failures.append)
+    for _ in range(1000):
+        while reactor.tcpClients:
+            _, _, factory, *_ = reactor.tcpClients.pop()
+            factory.clientConnectionFailed(None, Failure(Refused(ECONNREFUSED, "?")))
+        reactor.advance(0.1)
+    error = library_error(failures[0].value, 1)
+    assert error.text == "http://10.0.0.1:1: connection refused"
 
 
 def test_failure_to_reach_a_url_without_a_port_names_the_port():
