@@ -6,8 +6,9 @@ line ending, or the space of ``echo secret > file`` on Windows. Nobody can type 
 and no message may print a secret to reveal them.
 """
 
-from json import detect_encoding
 from typing import BinaryIO, Final
+
+from kvd.base.file_text import decode_file, file_encoding
 
 _LINE_BYTES_MAX: Final = 4096
 _BLANKS: Final = " \t\n\v\f\r\xa0\u200b\u3000\ufeff"
@@ -19,7 +20,7 @@ def decode_secret(data: bytes) -> str:
 
     :raises UnicodeDecodeError: the data is not such text.
     """
-    return data.decode(detect_encoding(data)).strip(_BLANKS)
+    return decode_file(data).strip(_BLANKS)
 
 
 def read_secret_line(stream: BinaryIO) -> str:
@@ -31,7 +32,7 @@ def read_secret_line(stream: BinaryIO) -> str:
     :raises ValueError: the line is too long for a password.
     """
     line = stream.readline(_LINE_BYTES_MAX)
-    encoding = detect_encoding(line)
+    encoding = file_encoding(line)
     # In UTF-16, a line does not end at the byte 0x0a.
     while not line.decode(encoding, "ignore").endswith("\n"):
         if len(line) >= _LINE_BYTES_MAX:
