@@ -16,6 +16,7 @@ from unittest.mock import ANY
 
 import pytest
 
+from kvd.base.process.logs import is_compiled
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.support.servers import (
     HOST,
@@ -166,12 +167,14 @@ def test_check_passes_on_a_healthy_cluster(three):
     for about in ("quorum", "leader", "version", "clock"):
         assert levels(findings, about) == {"ok"}
     assert levels(findings, "names") == {"ok", "warning"}  # all on loopback
+    assert levels(findings, "build") == (set() if is_compiled() else {"ok"})
     assert {about for about, level, _ in findings if level == "problem"} <= {"disk"}
 
 
 def test_check_works_against_etcd(etcd):
     findings = check_findings(etcd)
     assert levels(findings, "size") == {"warning"}
+    assert levels(findings, "build") == set()
     for about in ("quorum", "leader", "version", "clock", "names"):
         assert levels(findings, about) == {"ok"}
 

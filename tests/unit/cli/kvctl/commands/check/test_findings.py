@@ -4,8 +4,15 @@ import json
 
 import pytest
 
-from kvd.cli.kvctl.commands.check.command import exit_status, format_json, format_text
+from kvd.cli.kvctl.commands.check.command import (
+    check_builds,
+    exit_status,
+    format_json,
+    format_text,
+)
 from kvd.health.findings import ok, problem, warning
+from kvd.health.member import Member
+from kvd.health.observations import Observation
 
 GOOD = ok("quorum", "3 of 3")
 ODD = warning("clock", "2 s apart", "NTP")
@@ -45,3 +52,26 @@ def test_control_characters_in_findings_are_escaped():
     hostile = "\x1b[31m\x07\n"
     lines = format_text([problem("size", hostile, hostile)])
     assert all(line.isprintable() for line in lines)
+
+
+def observed(**builds):
+    """Return members with these values of the metric. None is an older release."""
+    return [
+        Observation(
+            member=Member(name, name=name),
+            metrics={} if value is None else {("kvd_native_build", ()): value},
+        )
+        for name, value in builds.items()
+    ]
+
+
+def test_members_on_the_pure_build_get_one_hint_that_keeps_the_exit_status():
+    (hint,) = check_builds(observed(a=0, b=1, c=None, d=0))
+    assert hint.message == "a and d run the pure-Python build"
+    assert "make compiled" in hint.advice
+    assert format_text([hint])[-1] == "1 ok, 0 warnings, 0 problems"
+    assert exit_status([hint]) == 0
+
+
+def test_native_members_and_older_releases_get_no_hint():
+    assert list(check_builds(observed(a=1, b=None))) == []
