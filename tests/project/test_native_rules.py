@@ -203,3 +203,57 @@ def test_unit_tests_of_every_compiled_package_run_natively():
     tested = re.search(r"^NATIVE_UNIT := (.*)", makefile, re.MULTILINE)[1].split()
     packages = {name.split("/")[0] for name in setup_constant("COMPILED") if name}
     assert packages <= set(tested)
+
+
+def places_of(is_forbidden):
+    return [
+        f"{path.relative_to(ROOT)}:{node.lineno}"
+        for path in sorted(compiled_files())
+        for node in source_nodes(path)
+        if is_forbidden(node)
+    ]
+
+
+def is_lazy_import(node):
+    return isinstance(node, ast.Import | ast.ImportFrom) and node.is_lazy
+
+
+def test_compiled_modules_have_no_lazy_imports():
+    """mypyc accepts them, but imports at once."""
+    assert places_of(is_lazy_import) == []
+
+
+def is_unknown_to_mypyc(node):
+    if isinstance(node, ast.ListComp | ast.SetComp | ast.GeneratorExp):
+        return isinstance(node.elt, ast.Starred)
+    if isinstance(node, ast.DictComp):
+        return node.value is None  # as in {**part for part in parts}
+    return isinstance(node, ast.TemplateStr)
+
+
+def test_compiled_modules_have_no_unpacking_comprehensions_or_template_strings():
+    """mypyc cannot compile them, which would show only in the native build."""
+    assert places_of(is_unknown_to_mypyc) == []
+
+
+def reads_its_annotations(definition):
+    """Return whether creating a class evaluates the annotations of its fields."""
+    header = map(ast.unparse, [*definition.decorator_list, *definition.bases])
+    return any(re.search(r"attrs\.|dataclass|NamedTuple", text) for text in header)
+
+
+def fields_of_later_classes(path):
+    classes = [node for node in source_nodes(path) if isinstance(node, ast.ClassDef)]
+    for definition in filter(reads_its_annotations, classes):
+        later = {it.name for it in classes if it.lineno > definition.lineno}
+        for field in definition.body:
+            if isinstance(field, ast.AnnAssign):
+                names = re.findall(r"\w+", ast.unparse(field.annotation))
+                if later.intersection(names):
+                    yield f"{path.relative_to(ROOT)}:{field.lineno}"
+
+
+def test_compiled_attrs_classes_and_named_tuples_name_no_later_class():
+    """The native module would crash with a segmentation fault when it is imported."""
+    found = [*fields_of_later_classes(path) for path in sorted(compiled_files())]
+    assert found == []
