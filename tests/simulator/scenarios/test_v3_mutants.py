@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.frontend.v3.auth.simple_tokens import SimpleTokens
-from kvd.frontend.v3.watch import service as watches
+from kvd.frontend.v3.watch.watcher import NO_WATCHER, WatcherSet
 from kvd.store.mvcc import accounts, machine, ranges, transaction
 from kvd.store.mvcc.deletion_summary import DeletionSummary
 from kvd.store.mvcc.idle_proof import IdleProof
@@ -97,10 +97,10 @@ def test_simulator_finds_idle_watch_that_loses_an_event(monkeypatch, owner, meth
 
 def test_simulator_finds_progress_notification_sent_ahead_of_events(monkeypatch):
     def respond_immediately(call, looks_max):
-        call.send(WatchResponse(watch_id=watches.NO_WATCHER))
+        call.send(WatchResponse(watch_id=NO_WATCHER))
         return 1
 
-    monkeypatch.setattr(watches.WatchCall, "send_progress", respond_immediately)
+    monkeypatch.setattr(WatcherSet, "send_progress", respond_immediately)
     expect("was promised all", faults=("pause",), v3=True)
 
 

@@ -1,13 +1,18 @@
 """
-One watcher of a watch call.
+The watchers of a watch call.
 
 A watcher has no event queue, only a position in the store's history. While its client
 keeps up, it receives changes as they are applied. Otherwise it falls behind, and later
 catches up by reading the history from its position.
+
+A call's watchers share one stream and one token, so each can affect all the others: one
+that lags delays the response to a progress request, and an internal error ends the
+call. :class:`OpenWatcher` and :class:`WatcherSet` therefore know each other.
 """
 
-from abc import ABC, abstractmethod
 from collections.abc import Generator
+from functools import partial
+from itertools import islice
 from math import inf
 from typing import Final, cast
 
@@ -20,8 +25,10 @@ from kvd.frontend.v3.calls import (
     Encoded,
     ResponseOutlet,
 )
+from kvd.frontend.v3.long_responses import SHED_STREAM_ERROR
 from kvd.frontend.v3.watch.event_cache import SHORT_CHANGES
-from kvd.frontend.v3.watch.progress import Notify
+from kvd.frontend.v3.watch.limits import WATCHER_BATCH_MAX
+from kvd.frontend.v3.watch.progress import PROGRESS_SECONDS, Notify
 from kvd.frontend.v3.watch.responses import (
     split_into_responses,
 )
@@ -40,46 +47,15 @@ from kvd.store.protobuf.messages import (
 )
 from kvd.store.protobuf.wire import varint
 
+NO_WATCHER: Final = -1
+"""The ``watch_id`` of a response that belongs to no watcher."""
+
+WATCHER_BYTES: Final = 1 << 10
+"""Approximate memory of a watcher, without the keys of its interval."""
+
 _WATCH_ID: Final = field_tag(WatchResponse, "watch_id")
 
 _log: Final = Logger(__name__)
-
-
-class WatcherOwner(ABC):
-    """
-    What a watcher needs from the call to which it belongs.
-
-    :ivar waiting: the watchers that are paused because the client is not reading.
-    """
-
-    def __init__(
-        self, service: SharedState, outlet: ResponseOutlet, caller: Caller
-    ) -> None:
-        self.service: Final = service
-        self.outlet: Final = outlet
-        self.caller: Final = caller
-        self.flow: Final = service.scheduler.current_flow
-        self.waiting: dict[OpenWatcher, None] = {}
-
-    @abstractmethod
-    def send(self, response: WatchResponse, revision: int = -1) -> None:
-        """Send a response without events."""
-
-    @abstractmethod
-    def remove_watcher(self, watcher: OpenWatcher) -> None:
-        """Forget a watcher that has ended."""
-
-    @abstractmethod
-    def on_watcher_fell_behind(self) -> None:
-        """Note that a watcher is no longer up to date."""
-
-    @abstractmethod
-    def stop(self) -> None:
-        """End all watchers of the call."""
-
-    @abstractmethod
-    def fail(self) -> None:
-        """End the call after an internal error."""
 
 
 class OpenWatcher:
@@ -99,7 +75,7 @@ class OpenWatcher:
 
     def __init__(
         self,
-        call: WatcherOwner,
+        call: WatcherSet,
         watch_id: int,
         request: WatchCreateRequest,
         key_range: Interval,
@@ -169,7 +145,7 @@ class OpenWatcher:
         notify, self._notify = self._notify, None
         if notify is not None:
             self._service.progress_notifications.discard(notify)
-        self._call.remove_watcher(self)
+        self._call.remove(self)
 
     def _cancel_as_compacted(self) -> None:
         """
@@ -377,6 +353,163 @@ class OpenWatcher:
         if self._watcher is not None:
             _log.failure("internal error while encoding watch events", failure)
             self._call.fail()
+
+
+class WatcherSet:
+    """
+    The watchers of one call, and the stream of responses that they share.
+
+    :ivar by_id: the watchers that have not ended.
+    :ivar waiting: the watchers that are paused because the client is not reading.
+    """
+
+    def __init__(
+        self, service: SharedState, outlet: ResponseOutlet, caller: Caller
+    ) -> None:
+        self.service: Final = service
+        self.outlet: Final = outlet
+        self.caller: Final = caller
+        self.flow: Final = service.scheduler.current_flow
+        self.by_id: Final[dict[int, OpenWatcher]] = {}
+        self.waiting: dict[OpenWatcher, None] = {}
+        self._address = caller.client.address
+        self._memory = service.ledger.reserve(self.flow, self._end_call_to_free_memory)
+        self._cancelled_at = float("-inf")
+        self._owes_progress = False
+        # A progress request is answered only once every watcher is up to date. These
+        # are the watchers left to check; if the list is empty, the check starts over.
+        self._unconfirmed: list[OpenWatcher] = []
+
+    def reserve(self) -> bool:
+        """Count the next watcher against ``watchers-max``, or return False if full."""
+        return self.service.limit.acquire(self._address, self.flow.principal)
+
+    def add(
+        self, watch_id: int, request: WatchCreateRequest, key_range: Interval
+    ) -> None:
+        """Announce and start the watcher that :meth:`reserve` has counted."""
+        watcher = OpenWatcher(self, watch_id, request, key_range)
+        self.send(WatchResponse(watch_id=watch_id, created=True))
+        position = request.start_revision or self.service.store.revision + 1
+        self.by_id[watch_id] = watcher
+        self.flow.watchers += 1
+        self._memory.resize(self._memory.size + _estimate_watcher_bytes(key_range))
+        if self._unconfirmed:
+            self._unconfirmed.append(watcher)
+        watcher.start(position)
+
+    def remove(self, watcher: OpenWatcher) -> None:
+        """Remove a watcher that has ended from this call."""
+        del self.by_id[watcher.watch_id]
+        self.waiting.pop(watcher, None)
+        self._cancelled_at = self.service.clock.seconds()
+        self.service.limit.release(self._address, watcher.principal)
+        if not self.service.limit.count:
+            self.service.event_blocks.clear()
+        self.flow.watchers -= 1
+        # The call's reserved memory is already 0 if it was canceled to free memory, so
+        # do not let the amount go negative.
+        self._memory.resize(
+            max(self._memory.size - _estimate_watcher_bytes(watcher.key_range), 0)
+        )
+
+    def resume(self) -> None:
+        """Resume the paused watchers, now that the client is reading again."""
+        waiting, self.waiting = list(self.waiting), {}
+        self._resume_watcher_batch(waiting)
+        if self._owes_progress:
+            self._owes_progress = False
+            self.service.progress_requests.add(self.send_progress)
+
+    def _resume_watcher_batch(self, waiting: list[OpenWatcher]) -> None:
+        """Resume one batch of watchers, and schedule the rest for later."""
+        batch = waiting[-WATCHER_BATCH_MAX:]
+        del waiting[-WATCHER_BATCH_MAX:]
+        for watcher in batch:
+            watcher.resume()
+        if waiting:
+            self.service.scheduler.queue_task(
+                partial(self._resume_watcher_batch, waiting), self.flow
+            )
+
+    def stop(self) -> None:
+        """Cancel all of the call's watchers, in batches."""
+        self.service.progress_requests.discard(self.send_progress)
+        for watcher in list(islice(self.by_id.values(), WATCHER_BATCH_MAX)):
+            watcher.end()
+        if self.by_id:
+            self.service.scheduler.queue_task(self.stop, self.flow)
+        else:
+            self._memory.close()
+
+    def _end_call_to_free_memory(self, _is_shed: bool) -> None:
+        self.stop()
+        self.outlet.end(SHED_STREAM_ERROR)
+
+    def send_progress(self, checks_max: int) -> int:
+        """
+        Respond to a progress request once all of this call's watchers are synced.
+
+        The response promises the client that it has received every event up to the
+        revision in the header.
+
+        :returns: the work done, as a number of watchers checked.
+        """
+        service = self.service
+        if self.outlet.is_blocked:  # the client is not reading, so respond later
+            self._owes_progress = True
+            return 1
+        if service.clock.seconds() - self._cancelled_at < PROGRESS_SECONDS:
+            service.progress_requests.add(self.send_progress)
+            return 1
+        unconfirmed = self._unconfirmed = self._unconfirmed or list(self.by_id.values())
+        checks = 1
+        while unconfirmed and checks <= checks_max:
+            checks += 1
+            if not (unconfirmed[-1].has_ended or unconfirmed[-1].is_up_to_date):
+                break
+            unconfirmed.pop()
+        if not unconfirmed and self.by_id:
+            any_one = next(iter(self.by_id.values()))
+            if not any_one.is_up_to_date:
+                unconfirmed.append(any_one)
+        if unconfirmed:
+            service.progress_requests.add(self.send_progress)
+        else:
+            self.send(WatchResponse(watch_id=NO_WATCHER))
+        return checks
+
+    def on_watcher_fell_behind(self) -> None:
+        """
+        Recheck all watchers for the pending progress request, since one may now lag.
+        """
+        self._unconfirmed = []
+
+    def fail(self) -> None:
+        """
+        End the call after an internal error. Never raises, even if the error recurs.
+        """
+        try:
+            self.stop()
+            self.outlet.end(rpc_errors.INTERNAL_ERROR)
+        except Exception:  # noqa: BLE001 -- a bug must not stop the member
+            _log.failure("internal error while closing a watch")
+
+    def send(self, response: WatchResponse, revision: int = -1) -> None:
+        """
+        Send a response without events.
+
+        :param revision: the revision for the header, or -1 for the store's current
+            revision.
+        """
+        service = self.service
+        revision = service.store.revision if revision < 0 else revision
+        self.outlet.send(service.headers.encode(revision, response))
+
+
+def _estimate_watcher_bytes(key_range: Interval) -> int:
+    start, end = key_range
+    return WATCHER_BYTES + len(start) + len(end or b"")
 
 
 def _filter_changes(

@@ -24,7 +24,7 @@ def publish(harness, value, value_bytes=300):
 
 def watcher_bytes(harness):
     """The harness has no connection, so its call is also charged to the member."""
-    return harness.call._memory.size
+    return harness.call._watchers._memory.size
 
 
 @pytest.fixture
@@ -70,7 +70,7 @@ def test_shared_events_are_freed_with_the_last_watcher(harness):
 
 
 def test_events_are_not_cached_while_memory_is_short(harness):
-    harness.call._memory.resize(harness.service.ledger.budget_bytes // 2)
+    harness.call._watchers._memory.resize(harness.service.ledger.budget_bytes // 2)
     assert publish(harness, b"0") == 0
 
 

@@ -52,7 +52,7 @@ def test_watch_created_response_precedes_all_events(harness):
 
 def set_backlog(harness, count):
     """Give the call's connection a backlog, while memory is short."""
-    service, flow = harness.service, harness.call.flow
+    service, flow = harness.service, harness.call._watchers.flow
     service.backpressure.expected_bytes = service.ledger.budget_bytes
     flow.send_backlog = lambda: count
     service.backpressure.check(flow)
@@ -623,7 +623,7 @@ def test_watch_stream_whose_keys_exceed_the_memory_budget_is_ended():
     harness.iterate()
     assert (harness.outlet.ends, outlet.ends) == ([SHED_STREAM_ERROR], [])
     assert harness.service.watcher_count == 1
-    assert harness.service.ledger.used_bytes == watches.WATCHER_BYTES + 3
+    assert harness.service.ledger.used_bytes == watcher_module.WATCHER_BYTES + 3
 
 
 def test_one_client_address_can_use_only_half_of_the_remaining_watcher_capacity(
@@ -761,7 +761,7 @@ def test_large_revision_is_not_copied_for_each_watcher(harness):
 def checks(monkeypatch):
     """Lower the batch size to two watchers, and record each check of a watcher."""
     monkeypatch.setattr(watch_progress, "WATCHER_BATCH_MAX", 2)
-    monkeypatch.setattr(watches, "WATCHER_BATCH_MAX", 2)
+    monkeypatch.setattr(watcher_module, "WATCHER_BATCH_MAX", 2)
     monkeypatch.setattr(watches, "FEW_WATCHERS", 2)
     counted = []
     is_up_to_date = watcher_module.OpenWatcher.is_up_to_date.fget
@@ -987,7 +987,7 @@ def test_request_waits_for_only_one_proof_of_its_connection(proving, monkeypatch
     for _ in range(20):
         proving.watch(b"a", b"b", start_revision=3)
     scheduler = proving.service.scheduler
-    scheduler.queue_task(lambda: order.append("request"), proving.call.flow)
+    scheduler.queue_task(lambda: order.append("request"), proving.call._watchers.flow)
     proving.iterate()
     assert order.index("request") == 1
 
