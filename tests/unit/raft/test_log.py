@@ -69,6 +69,18 @@ def test_old_and_recent_entries_are_returned_alike():
     check_slices()
 
 
+@pytest.mark.parametrize("removed", [1, RECENT_ENTRIES, RECENT_ENTRIES + 20])
+def test_truncation_of_a_long_log_leaves_no_replaced_entry_behind(removed):
+    log = filled([1] * (2 * RECENT_ENTRIES + 10))
+    first = log.last + 1 - removed
+
+    log.truncate(first)
+    log.append([normal_entry(first, 2)])
+
+    expected = [normal_entry(index, 1) for index in range(first - 3, first)]
+    assert log.slice(first - 3, first) == (*expected, normal_entry(first, 2))
+
+
 def test_gaps_and_decreasing_terms_are_rejected():
     log = filled([1, 2])
     for wrong in (normal_entry(4, 2), normal_entry(2, 2), normal_entry(3, 1)):

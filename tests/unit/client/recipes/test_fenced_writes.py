@@ -355,6 +355,38 @@ def test_write_that_a_release_overtakes_is_repeated_unless_the_lock_was_lost(
     assert store.values("/k") == {"/k": "old" if is_lost else "new"}
 
 
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_write_that_an_inner_release_overtakes_still_needs_the_outer_lock(
+    member, run, client, lock, other, wire, store, is_lost
+):
+    outcomes, may_leave = [], Deferred()
+    outer_keys = []
+
+    async def block():
+        with suppress(LockLost):
+            async with lock as outer:
+                outer_keys.append(outer.key)
+                async with Lock(client, "/inner"):
+                    # The write waits for the release, and its repetition waits again.
+                    wire.plan("pause", None, "pause")
+                    client.put("/k", "new").addBoth(outcomes.append)
+                    await deferLater(member.reactor, 0)
+                await may_leave
+
+    working = Deferred.fromCoroutine(block())
+    member.advance(0.1)
+    wire.resume_oldest()
+    assert not outcomes
+    if is_lost:
+        run(other.delete(outer_keys[0]))
+    wire.resume()
+
+    assert store.values("/k") == {"/k": "old" if is_lost else "new"}
+    assert outcomes[0].check(LockLost) if is_lost else isinstance(outcomes[0], int)
+    may_leave.callback(None)
+    run(working)
+
+
 def test_error_keeps_its_reason_when_it_is_pickled():
     lost = pickle.loads(pickle.dumps(LockLost.of_key("/lock/1", "why")))
     assert (str(lost), lost.reason) == ("/lock/1 was lost: why", "why")
