@@ -137,8 +137,10 @@ class _RingBuffer:
         # The number of one-second samples that have been merged into the ring buffer's
         # newest entry.
         self._seconds = 0
-        empty = [nan] * length
-        self._columns = [array("f", empty) for _ in SampledMetric]
+        self._columns = self._empty_columns()
+
+    def _empty_columns(self) -> list[array[float]]:
+        return [array("f", [nan]) * self._length for _ in SampledMetric]
 
     def add(self, second: int, sample: Sequence[float]) -> None:
         slot = second // self.step_seconds
@@ -187,9 +189,12 @@ class _RingBuffer:
         If the clock was set back, ``slot`` is earlier than the newest sample.
         """
         low, high = sorted((slot, self._newest + 1))
-        for column in self._columns:
-            for skipped in range(max(low, high - self._length + 1), high + 1):
-                column[skipped % self._length] = nan
+        if high - low >= self._length:  # as for the first sample
+            self._columns = self._empty_columns()
+        else:
+            for column in self._columns:
+                for skipped in range(low, high + 1):
+                    column[skipped % self._length] = nan
         self._newest, self._seconds = slot, 0
 
 
