@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.docs_runner import PORTS, DocsRunner
 from tests.support.pages import ROOT, Line
-from tests.support.pythons import SUPPORTED
+from tests.support.pythons import PYTHON_VERSION
 from tests.support.servers import missing_tools
 from tests.support.terminals import BackgroundProcess, Terminal
 from tests.support.variables import download_environment
@@ -120,7 +120,7 @@ def clean_debian(release: str, packages: str, root: Path) -> Path:
         pytest.skip("needs micromamba")
     bare_debian(release, packages, root)
     run("bash", ROOT / "tools/install_python.sh", root, PYTHON_PREFIX)
-    name = f"python{SUPPORTED[0]}"  # the README does not link a python3 either
+    name = f"python{PYTHON_VERSION}"  # the README does not link a python3 either
     (root / "usr/local/bin" / name).symlink_to(f"{PYTHON_PREFIX}/bin/{name}")
     shutil.copy(shutil.which("micromamba"), root / "usr/local/bin")
     return root
