@@ -22,7 +22,7 @@ def counts_toward_quorum(*, responds: bool, unsaved_for: float, grace: float) ->
     Return whether a member counts toward a quorum: it responds, and it can save.
 
     Membership changes, leadership transfers, ``/readyz``, kvctl and the web UI all
-    apply this rule (``docs/design/failover.rst``).
+    apply this rule (``docs/design/disk-stalls.rst``).
 
     :param unsaved_for: how long the member has been waiting for its disk.
     :param grace: the wait that is too long, in the same unit.

@@ -1,7 +1,7 @@
 """
 Estimates the highest revision that the clients of a lost cluster may have seen.
 
-See ``docs/design/backup.rst``.
+See ``docs/design/restore.rst``.
 """
 
 import json

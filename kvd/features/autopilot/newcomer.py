@@ -30,7 +30,7 @@ the reports of the others, and bootstraps. Later, ``a`` loses its disk while ``b
 ``c`` are unreachable. It waits again. When they respond, they report data, so ``a``
 joins their cluster as a new member.
 
-``docs/design/membership.rst`` lists the safety rules, and shows why two clusters never
+``docs/design/autopilot.rst`` lists the safety rules, and shows why two clusters never
 form.
 """
 

@@ -1,5 +1,5 @@
 """
-Keeps the stores of both APIs within the storage quota (``docs/design/v3-store.rst``).
+Keeps the stores of both APIs within the storage quota (``docs/design/quota.rst``).
 
 This package may import the layers below ``frontend``.
 """

@@ -1,7 +1,7 @@
 """
 Decides the storage quota, and how much v3 history the cluster keeps.
 
-Everything here is a function of values (``docs/design/v3-store.rst``).
+Everything here is a function of values (``docs/design/quota.rst``).
 """
 
 from collections.abc import Iterable, Mapping

@@ -19,7 +19,7 @@ PREFIX: Final = "/v2/export"
 
 class ExportApi:
     """
-    Serves ``/v2/export`` (``docs/design/v3-store.rst``).
+    Serves ``/v2/export`` (``docs/design/import.rst``).
 
     Applications rely on the names of hidden keys being unlisted, so only those who may
     take a backup, which has the same keys, may list them.

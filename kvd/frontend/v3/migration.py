@@ -1,4 +1,4 @@
-"""The Migration service, a kvd extension (``docs/design/v3-store.rst``)."""
+"""The Migration service, a kvd extension (``docs/design/import.rst``)."""
 
 import attrs
 

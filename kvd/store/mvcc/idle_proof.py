@@ -10,7 +10,7 @@ compacted one. The last change of a key in that period always leaves evidence:
   store's summary of deletions from then on.
 
 A watch often starts at the revision that wrote its keys. Those puts are still their
-keys' versions, so the proof recovers them. See ``docs/design/v3-store.rst``.
+keys' versions, so the proof recovers them. See ``docs/design/quota.rst``.
 """
 
 from typing import Final, cast

@@ -2,7 +2,7 @@
 Complete members with autopilot on simulated machines, and checks of its safety rules.
 
 Each member is a real ``KvdService``, including its peer port and its AMP transport. The
-rules are numbered as in ``docs/design/membership.rst``.
+rules are numbered as in ``docs/design/autopilot.rst``.
 """
 
 import copy

@@ -1,5 +1,5 @@
 """
-A member's startup probe and preStop hook (docs/design/membership.rst).
+A member's startup probe and preStop hook (docs/design/helm.rst).
 
 Usage: pod.py started|stopping PATH, where PATH is the API path of the state ConfigMap.
 """

@@ -35,7 +35,7 @@ class ChangeGate:
     Proposes a change once the leader and the resulting quorum have saved a *barrier*.
 
     The barrier is an empty entry. Unlike the change, it delays no other request if a
-    disk has stopped responding (``docs/design/failover.rst``).
+    disk has stopped responding (``docs/design/disk-stalls.rst``).
     """
 
     def __init__(self, context: NodeContext) -> None:

@@ -3,7 +3,7 @@ Buffers the source cluster's changes while the target is being written to.
 
 Changes to the same key are coalesced, so the further a migration lags, the more
 superseded changes it can skip. It therefore catches up even with a source that changes
-faster than the target responds (``docs/design/v3-store.rst``).
+faster than the target responds (``docs/design/import.rst``).
 """
 
 from collections import defaultdict

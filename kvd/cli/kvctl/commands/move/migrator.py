@@ -110,7 +110,7 @@ class StoreMigrator:
     :ivar allows_lower_revision: True to continue if the target's revision cannot be
         raised above the source's.
     :ivar imports: True if the target stores keys with the source's revisions. Otherwise
-        they are written in the source's order (``docs/design/v3-store.rst``).
+        they are written in the source's order (``docs/design/import.rst``).
     :ivar is_ahead: False if the target's revision has to stay below the source's.
     :ivar comparison: the current or most recent comparison.
     :ivar full_comparison: the most recent comparison of all keys.

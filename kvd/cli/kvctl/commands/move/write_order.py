@@ -1,7 +1,7 @@
 """
 Plans writes so that the target's keys are created and modified in the source's order.
 
-This is for target clusters that cannot import revisions (``docs/design/v3-store.rst``).
+This is for target clusters that cannot import revisions (``docs/design/import.rst``).
 """
 
 from itertools import groupby
