@@ -17,11 +17,12 @@ from twisted.scripts import twistd
 from kvd.base.gocompat.flags import FlagError
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.base.process.logs import stderr_log_observer, version_string
-from kvd.cli import command, tap
-from kvd.cli.tap import Options, check_data_dir_owner, makeService, split_flags
+from kvd.cli import command
+from kvd.cli.tap import Options, makeService, split_flags
 from kvd.config.options import OPTIONS
 from kvd.errors import ConfigError
 from kvd.frontend.admin.versions import SERVER_VERSION
+from kvd.server.data_directory.owner import check_data_dir_owner
 from kvd.server.options import machine
 
 
@@ -354,7 +355,10 @@ def test_kvd_run_as_root_does_not_write_into_a_data_dir_owned_by_another_user(
         os.chown(tmp_path, 54321, -1)
     owner = tmp_path.stat().st_uid
     start(0)
-    monkeypatch.setattr(tap, "getpwuid", {owner: SimpleNamespace(pw_name="kvd")}.get)
+    monkeypatch.setattr(
+        "kvd.server.data_directory.owner.getpwuid",
+        {owner: SimpleNamespace(pw_name="kvd")}.get,
+    )
     tmp_path.chmod(0o700)
     start(owner)
     with pytest.raises(ConfigError, match="runuser -u kvd"):  # before the first start
@@ -371,7 +375,7 @@ def test_kvd_run_as_root_does_not_write_into_a_data_dir_owned_by_another_user(
     assert str(caught.value).endswith(
         "as that user: runuser -u kvd -- kvd --config '/etc/my kvd.yml'"
     )
-    monkeypatch.setattr(tap, "getpwuid", {}.__getitem__)
+    monkeypatch.setattr("kvd.server.data_directory.owner.getpwuid", {}.__getitem__)
     with pytest.raises(
         ConfigError, match=f"setpriv --reuid={owner} --clear-groups kvd"
     ):

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.testing import MemoryReactorClock
 
-from kvd.bootstrap.mounts import MountCheck, find_notes_directory
 from kvd.config import Config
 from kvd.errors import ConfigError
+from kvd.server.data_directory.mounts import MountCheck, find_notes_directory
 from kvd.server.service import KvdService
 
 
