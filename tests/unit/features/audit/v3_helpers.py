@@ -42,7 +42,7 @@ class AuditedPort:
             v2=V2(),
             users=port.auth,
             authenticate_root=port.site.roots.authenticate_root,
-            checks=port.site.authorization._authentication._checks,
+            checks=port.site.authentication._checks,
             secret=b"secret",
             audit=self.audit,
         )

@@ -790,7 +790,7 @@ def test_internal_error_in_a_password_check_is_logged_and_returns_500(
 ):
     enable_auth(port)
     monkeypatch.setattr(
-        port.site._keys._authorization._authentication._checks,
+        port.site.authentication._checks,
         "run",
         broken,
     )

@@ -187,9 +187,7 @@ def test_long_user_name_is_not_kept_in_failed_login_records(port):
     enable_auth(port)
     name = b64encode(b"a" * 100_000 + b":pw")
     port.fetch(get(b"/v2/keys/a", b"Authorization: Basic " + name + b"\r\n"))
-    failed_logins = (
-        port.site._keys._authorization._authentication._checks._failed_logins
-    )
+    failed_logins = port.site.authentication._checks._failed_logins
     assert list(failed_logins) == ["local"]
 
 
