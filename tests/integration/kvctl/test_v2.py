@@ -274,6 +274,8 @@ def test_closed_standard_streams_cause_no_traceback(server, key):
     assert (done.returncode, "give the value" in done.stderr) == (1, True)
     done = shell(server, f"kvctl get {key} >&-")
     assert (done.returncode, done.stderr) == (0, "")
+    done = shell(server, f"kvctl export - --prefix {key} >&-")
+    assert (done.returncode, "standard output is closed" in done.stderr) == (1, True)
     done = shell(server, "kvctl get /none 2>&-")
     assert (done.returncode, done.stdout) == (4, "")
 
