@@ -5,7 +5,7 @@ import signal
 import subprocess
 import sys
 from contextlib import contextmanager
-from signal import SIGHUP, SIGINT, SIGTERM
+from signal import SIGHUP, SIGINT, SIGQUIT, SIGTERM
 
 import pytest
 
@@ -125,6 +125,7 @@ def server(tmp_path_factory):
     ("line", "number", "status"),
     [
         ("kvctl export out", SIGTERM, -SIGTERM),
+        ("kvctl export out", SIGQUIT, -SIGQUIT),
         ("kvctl backup save out", SIGHUP, -SIGHUP),
         ("kvd backup --data-dir DATA --backup-dir out", SIGTERM, 1),
         ("kvd backup --data-dir DATA --backup-dir out", SIGHUP, -SIGHUP),
@@ -138,6 +139,7 @@ def test_stopped_command_leaves_nothing_behind(
     program, *words = line.replace("DATA", server.options["data-dir"]).split()
     module = {"kvctl": "kvd.cli.kvctl.__main__", "kvd": "kvd.cli.command"}[program]
     command = sys.executable, "-c", STOPPED, module, f"{number:d}", *words
+    command = "sh", "-c", 'ulimit -c 0; exec "$@"', "sh", *command  # no core dump
     done = run("env", "--default-signal", *command, KVCTL_ENDPOINTS=server.url)
     assert (done.returncode, os.listdir()) == (status, []), done.stderr
     assert "Traceback" not in done.stderr

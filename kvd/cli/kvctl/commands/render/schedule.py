@@ -8,6 +8,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from math import inf
 from typing import Final
 
+from kvd.cli.kvctl.process_tree import TERMINAL_SIGNALS
+
 INTERVAL_SECONDS_MIN: Final = 1.0
 INTERVAL_SECONDS_MAX: Final = 60.0
 """A regular pass repairs an edited output, or a restore that the watches missed."""
@@ -84,8 +86,9 @@ def open_inbox(signals: Sequence[signal.Signals]) -> Iterator[Inbox]:
         before = signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
         stack.callback(signal.set_wakeup_fd, before)
         for number in signals:
-            # A shell ignores SIGINT for a background job, so that Ctrl-C spares it.
-            if (number, signal.getsignal(number)) != (signal.SIGINT, signal.SIG_IGN):
+            # A shell ignores these for a background job, so that Ctrl-C spares it.
+            is_ignored = signal.getsignal(number) is signal.SIG_IGN
+            if not (is_ignored and number in TERMINAL_SIGNALS):
                 handler = signal.signal(number, inbox.report_signal)
                 stack.callback(signal.signal, number, handler)
         yield inbox
