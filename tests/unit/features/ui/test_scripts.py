@@ -3,6 +3,8 @@
 import posixpath
 import re
 
+from kvd.cli.kvctl.apis.transactions import NESTED_OPERATIONS_MAX, UNDO_CHANGES_MAX
+from kvd.cli.kvctl.command import VALUE_BYTES_MAX
 from kvd.features.ui.static_files import STATIC_DIRECTORY
 
 SCRIPTS = {
@@ -60,3 +62,12 @@ def test_every_exported_declaration_of_a_script_is_documented():
 def test_script_lines_have_at_most_88_columns():
     """Biome does not wrap comments or templates."""
     assert not scripts_matching(r"(?m)^.{89}")
+
+
+def test_undo_has_the_limits_of_kvctl():
+    constants = dict(re.findall(r"const (\w+_MAX) = (.*);", SCRIPTS["data/undo.js"]))
+    assert constants == {
+        "CHANGES_MAX": str(UNDO_CHANGES_MAX),
+        "BYTES_MAX": f"{VALUE_BYTES_MAX >> 20} << 20",
+        "GROUP_MAX": str(NESTED_OPERATIONS_MAX),
+    }
