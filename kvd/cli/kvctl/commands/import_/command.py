@@ -12,7 +12,7 @@ from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.commands.import_.importer import Importer, ImportOutcome
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.progress import progress_bar
-from kvd.cli.kvctl.transfer.file_transfer import connect_end
+from kvd.cli.kvctl.transfer.file_transfer import connect_end, into_own_part_error
 from kvd.cli.kvctl.transfer.import_file import (
     ValidExport,
     open_export,
@@ -97,11 +97,7 @@ def _reject_own_part(export: ValidExport, new: str) -> None:
     if export.header.api == "2":
         old, part = (f"{path.rstrip('/')}/" for path in (old, new))
     if part != old and part.startswith(old) and _has_key_with(export, part):
-        raise CommandError(
-            f"{_OUTCOME}, because all keys of {printable(old) or 'the export'} would "
-            f"be copied into {new}, which is only a part of it",
-            hint=f"export again, with --prefix {shlex.quote(new)}",
-        )
+        raise into_own_part_error(_OUTCOME, old, new)
 
 
 def _has_key_with(export: ValidExport, prefix: str) -> bool:
