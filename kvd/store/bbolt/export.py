@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from heapq import merge
-from itertools import islice
+from itertools import batched
 from typing import Final
 
 from kvd.store.bbolt.bolt_file import BoltFile, ItemBatches
@@ -92,8 +92,8 @@ def _items_as_one_batch(items: Mapping[bytes, bytes]) -> ItemBatches:
 def _encode_in_batches[T](
     encode: Callable[[T], tuple[bytes, bytes]], items: Sequence[T]
 ) -> Iterator[list[tuple[bytes, bytes]]]:
-    for at in range(0, len(items), _STEP_ITEMS):
-        yield [encode(item) for item in items[at : at + _STEP_ITEMS]]
+    for batch in batched(items, _STEP_ITEMS, strict=False):
+        yield [encode(item) for item in batch]
 
 
 def _encode_leases(leases: Mapping[int, Lease]) -> Iterator[list[tuple[bytes, bytes]]]:
@@ -103,14 +103,12 @@ def _encode_leases(leases: Mapping[int, Lease]) -> Iterator[list[tuple[bytes, by
     The remaining TTLs are omitted, because they can change during the export.
     """
     runs = []
-    remaining = iter(leases.items())
-    while batch := list(islice(remaining, _STEP_ITEMS)):
+    for batch in batched(leases.items(), _STEP_ITEMS, strict=False):
         runs.append(
             sorted([(id_.to_bytes(8, "big", signed=True), id_) for id_, _ in batch])
         )
         yield []
-    in_order = merge(*runs)
-    while names := list(islice(in_order, _STEP_ITEMS)):
+    for names in batched(merge(*runs), _STEP_ITEMS, strict=False):
         yield [
             (name, pb.StoredLease(ID=id_, TTL=leases[id_].ttl).SerializeToString())
             for name, id_ in names

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
+from itertools import batched
 from typing import Final
 
 import attrs
@@ -219,8 +220,8 @@ class V3Store:
         """
         self.size = len(only or ())
         if only is not None:
-            for first in range(0, len(only), _KEYS_PER_TXN):
-                reads = [Get(key) for key in only[first : first + _KEYS_PER_TXN]]
+            for keys in batched(only, _KEYS_PER_TXN, strict=False):
+                reads = [Get(key) for key in keys]
                 done = await self._clients.send(self._clients.v3.txn, then=reads)
                 for kv in (kv for found in done.results for kv in found.kvs):
                     yield _kv_to_record(kv)

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from hashlib import blake2b
+from itertools import batched
 from typing import Final
 
 from kvd.cli.kvctl.transfer.records import Record
@@ -48,12 +49,9 @@ class WriteBatch:
         """
         Empty this batch, and return its changes in chunks of one transaction each.
         """
-        records = tuple(self._records.values())
+        records = self._records.values()
         self._records, self._bytes = {}, 0
-        return [
-            records[first : first + _OPERATIONS_MAX]
-            for first in range(0, len(records), _OPERATIONS_MAX)
-        ]
+        return [*batched(records, _OPERATIONS_MAX, strict=False)]
 
 
 async def join_by_key(
