@@ -226,7 +226,7 @@ class WebSocket:
                 return
             self._memory.complete(len(self._message))
             self._flow.requests += 1
-            message, self._message = bytes(self._message), bytearray()
+            message = self._message.take_bytes()
             wanted, self._wanted = self._wanted, None
             wanted.callback(message)
 

@@ -139,8 +139,8 @@ class _HttpRequest(StreamReceiver):
         )
 
     def _take_body(self, bytes_max: int) -> bytes | None:
-        body, self._body = self._body, bytearray()
-        return None if len(body) > bytes_max else bytes(body)
+        body = self._body.take_bytes()
+        return None if len(body) > bytes_max else body
 
     # -- ResponseSink methods ----------------------------------------------------------
 
