@@ -23,6 +23,7 @@ _CUT_MARKER: Final = b"-----B"
 # PEM is ASCII, so UTF-16 adds only zero bytes to it. The other bytes are those of byte
 # order marks and no-break spaces.
 _PADDING: Final = b"\x00\xef\xbb\xbf\xfe\xff\xc2"
+_WHITE_SPACE: Final = b" \t\n\r\v\f"
 _PLAIN_SPACES: Final = bytes.maketrans(b"\xa0", b" ")
 
 
@@ -46,18 +47,18 @@ class Block(NamedTuple):
     def der(self) -> bytes:
         """:raises PemError: the body is not base64."""
         try:
-            return binascii.a2b_base64(b"".join(self.body.split()), strict_mode=True)
+            return binascii.a2b_base64(
+                self.body, ignorechars=_WHITE_SPACE, strict_mode=True
+            )
         except binascii.Error as error:
             raise self.error(f"is not valid base64 ({error})") from None
 
     def canonical(self) -> bytes:
         """Return the block in the strict form, which every library accepts."""
         der = self.der()
-        lines = (
-            binascii.b2a_base64(der[at : at + 48]) for at in range(0, len(der), 48)
-        )
+        lines = binascii.b2a_base64(der, wrapcol=64, newline=bool(der))
         begin = b"-----BEGIN %b-----\n" % self.label
-        return b"".join((begin, *lines, b"-----END %b-----\n" % self.label))
+        return b"".join((begin, lines, b"-----END %b-----\n" % self.label))
 
     def error(self, problem: str = "cannot be parsed") -> PemError:
         """Return an error that points to this block."""

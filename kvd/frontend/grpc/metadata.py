@@ -66,4 +66,4 @@ def _from_base64(value: bytes) -> bytes:
     Decode the first of a header's comma-separated base64 values. Padding is optional.
     """
     first = value.partition(b",")[0].rstrip(b"=")
-    return b64decode(first + b"=" * (-len(first) % 4), validate=True)
+    return b64decode(first, validate=True, padded=False)
