@@ -51,8 +51,8 @@ class DaemonLauncher:
             self._report("0")
 
     def _report_exit(self) -> None:
-        # last_value is the exception with which another service failed to start.
-        reason = self._reason or getattr(sys, "last_value", "kvd did not start")
+        # last_exc is the exception with which another service failed to start.
+        reason = self._reason or getattr(sys, "last_exc", "kvd did not start")
         self._report(f"1 {reason}")
 
     def _report(self, message: str) -> None:
