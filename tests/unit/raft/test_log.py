@@ -13,6 +13,7 @@ from kvd.raft.log import (
     make_entries,
 )
 from kvd.raft.messages import ConfigChangeKind, Entry, EntryKind
+from tests.support.raft_log import entries_of
 from tests.support.sizes import random_runs
 
 from .network import change_entry, log_of, normal_entry
@@ -56,7 +57,7 @@ def test_old_and_recent_entries_are_returned_alike():
     def check_slices():
         for first in range(log.offset + 1, log.last - 1):
             assert log.slice(first, first + 2) == tuple(entries[first - 1 : first + 2])
-        assert log.entries == entries[log.offset : log.last]
+        assert entries_of(log) == entries[log.offset : log.last]
 
     check_slices()
     log.stable = log.last
