@@ -19,6 +19,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import attrs
 from twisted.logger import globalLogBeginner
 
+from kvd.base.process.logs import is_compiled
 from tests.simulator.faults import (
     COPIED,
     FAILOVER_FAULTS,
@@ -30,6 +31,7 @@ from tests.simulator.faults import (
 )
 from tests.simulator.simulation import Report, plan_of, simulate
 from tests.simulator.triggers import TRIGGERS
+from tests.support.internal_sizes import draw_sizes
 
 COUNTED = (
     *(name for name in NAMES if name not in {"reconfigure", "crash_soon", "stop"}),
@@ -138,23 +140,26 @@ def prepare_process() -> None:
     gc.set_threshold(100_000, 20, 100)
 
 
-def _run_one(job: tuple[int, int]) -> Report:
-    seed, members = job
-    report = simulate(seed, members=members)
+def _run_one(seed: int, *, members: int, has_small_sizes: bool) -> Report:
+    report = simulate(seed, members=members, has_small_sizes=has_small_sizes)
     return attrs.evolve(report, error=None)  # tracebacks cannot be pickled
 
 
 def run_seeds(
-    seeds: Sequence[int], *, members: int = 0, processes: int = 1
+    seeds: Sequence[int],
+    *,
+    members: int = 0,
+    processes: int = 1,
+    has_small_sizes: bool = False,
 ) -> Iterator[Report]:
     """Run many seeds; their reports come in no particular order."""
-    jobs = [(seed, members) for seed in seeds]
+    run = functools.partial(_run_one, members=members, has_small_sizes=has_small_sizes)
     if processes == 1:
-        yield from map(_run_one, jobs)
+        yield from map(run, seeds)
         return
     context = multiprocessing.get_context("fork")
     with context.Pool(processes, initializer=prepare_process) as pool:
-        yield from pool.imap_unordered(_run_one, jobs, chunksize=CHUNK)
+        yield from pool.imap_unordered(run, seeds, chunksize=CHUNK)
 
 
 def describe(report: Report) -> str:
@@ -164,11 +169,13 @@ def describe(report: Report) -> str:
     faults = ", ".join(
         f"{name} {count}" for name, count in sorted(report.counts.items()) if count
     )
-    members = f" --members {report.members}"
+    options = f" --members {report.members}"
+    if report.has_small_sizes:
+        options += " --small-sizes"
     return (
         f"seed {report.seed} ({report.members} members): {report.problem}\n"
         f"  faults: {faults}\n"
-        f"  again: python -m tests.simulator --seed {report.seed}{members}"
+        f"  again: python -m tests.simulator --seed {report.seed}{options}"
     )
 
 
@@ -195,12 +202,18 @@ def _tally_reports(reports: Iterable[Report], total: int) -> Tally:
     return tally
 
 
-def _run_single_seed(seed: int, members: int, *, with_trace: bool) -> int:
+def _run_single_seed(
+    seed: int, members: int, *, with_trace: bool, has_small_sizes: bool
+) -> int:
     trace: list[str] = []
-    report = simulate(seed, members=members, trace=trace)
+    report = simulate(
+        seed, members=members, trace=trace, has_small_sizes=has_small_sizes
+    )
     if with_trace:
         print("\n".join(trace))
     print(plan_of(seed, members))
+    if has_small_sizes:
+        print(draw_sizes(seed))
     print("trace", hashlib.sha256("\n".join(trace).encode()).hexdigest(), len(trace))
     if report.problem:
         print(describe(report))
@@ -229,12 +242,27 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--counters", action="store_true", help="print how often each fault occurred"
     )
+    parser.add_argument(
+        "--small-sizes", action="store_true", help="let seeds draw the internal sizes"
+    )
     options = parser.parse_args(arguments)
+    if options.small_sizes and is_compiled():
+        parser.error("--small-sizes patches constants, so it needs the source")
     if options.seed is not None:
-        return _run_single_seed(options.seed, options.members, with_trace=options.trace)
+        return _run_single_seed(
+            options.seed,
+            options.members,
+            with_trace=options.trace,
+            has_small_sizes=options.small_sizes,
+        )
     seeds = range(options.start, options.start + options.seeds)
     tally = _tally_reports(
-        run_seeds(seeds, members=options.members, processes=options.processes),
+        run_seeds(
+            seeds,
+            members=options.members,
+            processes=options.processes,
+            has_small_sizes=options.small_sizes,
+        ),
         len(seeds),
     )
     if options.counters:

@@ -7,6 +7,7 @@ import copy
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 
+from kvd.base.value_class import ValueClass
 from kvd.raft.messages import (
     Configuration,
     Entry,
@@ -23,6 +24,25 @@ CONFIGURATIONS_KEPT = 4
 
 class Violated(AssertionError):
     """Raised when the simulation violates an invariant."""
+
+
+def _describe_outcome(outcome: object) -> str:
+    """Like ``repr``, but show the contents of long values instead of their address."""
+    text = repr(outcome)
+    if "<memory at" not in text:
+        return text
+    match outcome:
+        case memoryview():
+            return repr(outcome.tobytes())
+        case ValueClass():
+            parts = [getattr(outcome, name) for name in outcome.__slots__]
+        case Exception():
+            parts = outcome.args
+        case tuple() | list():
+            parts = outcome
+        case _:
+            return text
+    return f"{type(outcome).__name__}({', '.join(map(_describe_outcome, parts))})"
 
 
 class DurableLog:
@@ -398,7 +418,7 @@ class Invariants:
             raise Violated(
                 f"{member_id} applies entry {entry.index} after entry {before}"
             )
-        own = (entry.term, entry.data, repr(outcome))
+        own = (entry.term, entry.data, _describe_outcome(outcome))
         known = self.applied.get(entry.index)
         if known is None:
             self.applied[entry.index] = own

@@ -6,6 +6,7 @@ from kvd.raft import membership
 from kvd.raft.codec import decode_config_change
 from kvd.raft.messages import ConfigChangeKind, EntryKind, InstallSnapshot, RaftRole
 from kvd.raft.quorum import majority
+from tests.support.internal_sizes import drawn_sizes
 
 from .network import Network, configuration
 
@@ -298,9 +299,10 @@ def storm(seed, **how):
         how.setdefault("inflight_messages_max", rng.choice((1, 3, 64)))
         how.setdefault("snapshot_retry_ticks", 20)
         how.setdefault("strict_reconfig", rng.random() < 0.5)
-        storm = RandomFaultRun(seed, size, **how)
-        storm.run(STEPS)
-        storm.heal_and_converge()
+        with drawn_sizes(seed):
+            storm = RandomFaultRun(seed, size, **how)
+            storm.run(STEPS)
+            storm.heal_and_converge()
     except BaseException as error:
         error.add_note(f"STORM_SEED={seed}")
         raise
@@ -317,9 +319,10 @@ def run_random_removals(seed):
             strict_reconfig=rng.random() < 0.5,
             snapshot_retry_ticks=20,
         )
-        for _ in range(rng.choice((1, 1, 2, 3))):
-            storm.run_until_removal_established(STEPS)
-        storm.leave()
+        with drawn_sizes(seed):
+            for _ in range(rng.choice((1, 1, 2, 3))):
+                storm.run_until_removal_established(STEPS)
+            storm.leave()
     except BaseException as error:
         error.add_note(f"STORM_SEED={seed}")
         raise

@@ -10,6 +10,7 @@ from kvd.errors import KvdError
 from kvd.replica.storage.log_state import LogState
 from kvd.replica.storage.replay import WalReplay
 from kvd.replica.storage.wal import Wal
+from tests.support.internal_sizes import with_drawn_sizes
 from tests.unit.replica.storage.crash_model import RandomWorkload
 from tests.unit.replica.storage.fakes import (
     IDENTITY,
@@ -75,6 +76,7 @@ def run_with_power_failures(seed, steps, cut_at):
     cut_at=st.integers(0, 120),
 )
 @pytest.mark.slow
+@with_drawn_sizes
 def test_acknowledged_writes_survive_a_power_failure_at_any_file_system_call(
     seed, steps, cut_at
 ):
@@ -170,6 +172,7 @@ def run_with_disk_faults(seed, steps):
 )
 @given(seed=st.integers(0, 1 << 32), steps=st.integers(1, 40))
 @pytest.mark.slow
+@with_drawn_sizes
 def test_acknowledged_writes_survive_random_disk_faults(seed, steps):
     run_with_disk_faults(seed, steps)
 

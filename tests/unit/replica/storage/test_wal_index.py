@@ -7,6 +7,7 @@ import pytest
 
 from kvd.errors import StorageError
 from kvd.replica.storage.wal_index import EXTENT_BYTES, EXTENT_ENTRIES
+from tests.support.internal_sizes import with_drawn_sizes
 from tests.support.sizes import random_runs
 from tests.unit.replica.storage.fakes import (
     StorageFixture,
@@ -22,6 +23,7 @@ def read(machine, first, last):
 
 
 @pytest.mark.parametrize("seed", range(random_runs(10)))
+@with_drawn_sizes
 def test_wal_reads_match_a_list_through_overwrites_rotations_and_restarts(seed):
     random, log, term = Random(seed), [], 1
     machine = StorageFixture(segment_bytes=random.choice((1, 700, 1 << 20))).open()

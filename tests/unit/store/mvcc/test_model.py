@@ -20,8 +20,10 @@ from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
+from tests.support.internal_sizes import with_drawn_sizes
 from tests.support.native import STEP_SIZES
 from tests.support.sizes import random_runs
+from tests.support.watch_listener import Listener
 
 from .conftest import Model, Subject, finished
 
@@ -75,16 +77,17 @@ class CheckedWatcher:
         self.changes = []
         self.compacted = False
         self.watcher = subject.v3.watchers.watch(
-            self.key_range, position=position, callback=self.on_changes
+            self.key_range,
+            position=position,
+            listener=Listener(self.on_changes, self.on_compacted),
         )
 
+    def on_compacted(self):
+        self.compacted = True
+
     def on_changes(self, changes, revision):
-        if not changes:
-            self.compacted = True
-        assert (
-            all(mod_revision_of(change) <= revision for change in changes)
-            or not changes
-        )
+        assert changes
+        assert all(mod_revision_of(change) <= revision for change in changes)
         self.changes += changes
         return True
 
@@ -160,9 +163,10 @@ def check(subject, model):
 
 
 @settings(max_examples=100, deadline=None)
-@given(steps)
+@given(steps, st.integers(0, 1 << 32))
 @pytest.mark.slow
-def test_reads_at_every_revision_match_the_reference_model(taken):
+@with_drawn_sizes
+def test_reads_at_every_revision_match_the_reference_model(taken, seed):
     subject, model, received = Subject(), Model(), []
     for step in taken:
         run(subject, model, step, received)
@@ -196,9 +200,12 @@ def etcd_hash(model, revision):
 
 
 @settings(max_examples=80, deadline=None)
-@given(steps)
+@given(steps, st.integers(0, 1 << 32))
 @pytest.mark.slow
-def test_kv_hashes_match_a_reference_hash_and_survive_compaction_and_snapshots(taken):
+@with_drawn_sizes
+def test_kv_hashes_match_a_reference_hash_and_survive_compaction_and_snapshots(
+    taken, seed
+):
     subject, model = Subject(), Model()
     for step in taken:
         run(subject, model, step, [])
@@ -220,8 +227,9 @@ def test_kv_hashes_match_a_reference_hash_and_survive_compaction_and_snapshots(t
 
 
 @settings(max_examples=random_runs(80), deadline=None)
-@given(steps)
-def test_store_size_is_the_same_after_a_restore(taken):
+@given(steps, st.integers(0, 1 << 32))
+@with_drawn_sizes
+def test_store_size_is_the_same_after_a_restore(taken, seed):
     subject, model = Subject(), Model()
     for step in taken:
         run(subject, model, step, [])

@@ -9,6 +9,7 @@ from kvd.store.state_machine import run_to_completion
 from kvd.store.v2 import store, tree
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
+from tests.support.internal_sizes import with_drawn_sizes
 from tests.support.sizes import random_runs
 from tests.unit.store.v2.states import state_of
 
@@ -258,9 +259,13 @@ watches = st.tuples(paths, st.booleans(), st.booleans(), st.integers(0, 12))
 restarts = st.just("restart")
 
 
-@given(st.lists(st.one_of(commands, commands, commands, watches, restarts)))
+@given(
+    st.lists(st.one_of(commands, commands, commands, watches, restarts)),
+    st.integers(0, 1 << 32),
+)
 @settings(max_examples=random_runs(70), deadline=None)
-def test_store_matches_the_reference_model(steps):
+@with_drawn_sizes
+def test_store_matches_the_reference_model(steps, seed):
     model, subject = Model(), Subject(V2)
     seen = []
     for step in steps:
