@@ -52,18 +52,18 @@ jobs:
           apt-get install --no-install-recommends -y ${{ matrix.packages }} \
             build-essential ca-certificates curl git openssl procps
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # make upgrade runs the previous release
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-root-path: /opt/conda
           environment-name: tools
           create-args: -c conda-forge python=3.15 nodejs=26 ${{ matrix.conda }}
       - run: PATH="$PATH:/opt/conda/envs/tools/bin" make ${{ matrix.target }} KVD_OPTIMIZE=2
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: findings-${{ strategy.job-index }}
           path: |
@@ -87,7 +87,7 @@ jobs:
           - target: kubernetes ELECTION_TIMEOUT=5000
           - target: helm-values ELECTION_TIMEOUT=5000
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
@@ -96,7 +96,7 @@ jobs:
           sudo apt-get update
           sudo apt-get install -y buildah containernetworking-plugins \
             debian-archive-keyring debootstrap dnsmasq-base mmdebstrap
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           environment-name: tools
           create-args: >-

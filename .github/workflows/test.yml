@@ -28,31 +28,27 @@ jobs:
           apt-get install --no-install-recommends -y \
             build-essential ca-certificates git openssl procps
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-root-path: /opt/conda
           environment-name: tools
           create-args: -c conda-forge python=3.15 nodejs=26
       - run: PATH="$PATH:/opt/conda/envs/tools/bin" .ci/run
 
-  # Checks that make test works without root, and on each Python that pyproject.toml names.
+  # Checks that make test works without root.
   test:
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.15"]
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: ${{ matrix.python }}
-      - run: make test PYTHON=python${{ matrix.python }}
+          python-version-file: .python-version
+      - run: make test PYTHON=python
       # A separate environment shows whether the docs extra is complete.
-      - run: make docs PYTHON=python${{ matrix.python }} VENV="$RUNNER_TEMP/docs"
+      - run: make docs PYTHON=python VENV="$RUNNER_TEMP/docs"

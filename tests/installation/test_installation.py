@@ -29,7 +29,7 @@ from tests.integration.clients.contract_checker import (
 from tests.support import lock_contender
 from tests.support.distributions import built, copy_project
 from tests.support.pages import ROOT
-from tests.support.pythons import SUPPORTED, find_python
+from tests.support.pythons import PYTHON_VERSION, find_python
 
 CLIENTS = """
 import sys
@@ -97,8 +97,8 @@ def setups():
         elif tag := re.search(r"-cp3(\d+)-", Path(wheel).name):
             yield wheel, f"3.{tag[1]}", "pinned"
         else:
-            yield wheel, SUPPORTED[0], "lowest"
-            yield wheel, SUPPORTED[-1], "pinned"
+            yield wheel, PYTHON_VERSION, "lowest"
+            yield wheel, PYTHON_VERSION, "pinned"
 
 
 @pytest.fixture

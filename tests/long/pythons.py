@@ -1,5 +1,5 @@
 """
-Runs ``make run`` and ``make test`` in a new clone on each supported Python.
+Runs ``make run`` and ``make test`` in a new clone.
 
 The tests run while the member does, with settings that they must not depend on. This
 needs the network and the default ports.
@@ -8,10 +8,8 @@ needs the network and the default ports.
 import os
 import subprocess
 
-import pytest
-
 from tests.support.pages import ROOT, Line
-from tests.support.pythons import SUPPORTED, find_python
+from tests.support.pythons import PYTHON_VERSION, find_python
 from tests.support.terminals import BackgroundProcess, kill
 from tests.support.variables import download_environment
 
@@ -29,10 +27,9 @@ USER_SETTINGS = {
 }
 
 
-@pytest.mark.parametrize("version", SUPPORTED)
-def test_make_test_passes_while_make_run_is_running(version, tmp_path, monkeypatch):
+def test_make_test_passes_while_make_run_is_running(tmp_path, monkeypatch):
     monkeypatch.delenv("MAKEFLAGS", raising=False)
-    monkeypatch.setenv("PYTHON", find_python(version, tmp_path))
+    monkeypatch.setenv("PYTHON", find_python(PYTHON_VERSION, tmp_path))
     subprocess.check_call(["git", "clone", "--quiet", ROOT, tmp_path / "kvd"])
     monkeypatch.chdir(tmp_path / "kvd")
     subprocess.check_call(["make", ".venv/test.stamp"], env=download_environment())
@@ -41,7 +38,7 @@ def test_make_test_passes_while_make_run_is_running(version, tmp_path, monkeypat
     )
     try:
         member.wait_for_output("ready to serve client requests")
-        assert f"Python {version}." in member.output()
+        assert f"Python {PYTHON_VERSION}." in member.output()
         subprocess.check_call([".venv/bin/kvctl", "put", "greeting", "hello"])
         with_large_stack = ["bash", "-c", "ulimit -S -s 65536; make test"]
         subprocess.check_call(with_large_stack, env=os.environ | USER_SETTINGS)

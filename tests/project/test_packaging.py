@@ -15,7 +15,7 @@ import yaml
 import kvd
 from kvd.base.process.logs import version_string
 from tests.support.distributions import built, copy_project, run_command
-from tests.support.pythons import SUPPORTED
+from tests.support.pythons import PYTHON_VERSION
 from tools.environment import OLDEST
 
 ROOT = Path(__file__).parents[2]
@@ -95,22 +95,28 @@ def test_native_build_rejects_an_untested_compiler(
         built("wheel", source, tmp_path / "wheel")
 
 
-@pytest.mark.parametrize(("workflow", "job"), [("test", "test"), ("release", "wheel")])
-def test_workflow_names_the_same_pythons_as_the_classifiers(workflow, job):
+@pytest.mark.parametrize("workflow", ["long", "release", "test"])
+def test_workflow_installs_the_python_of_the_version_file(workflow):
     text = (ROOT / ".github" / "workflows" / f"{workflow}.yml").read_text()
-    assert (
-        yaml.safe_load(text)["jobs"][job]["strategy"]["matrix"]["python"] == SUPPORTED
-    )
+    jobs = yaml.safe_load(text)["jobs"].values()
+    for job in jobs:
+        (options,) = [
+            step["with"] for step in job["steps"] if "/setup-" in step.get("uses", "")
+        ]
+        if "create-args" in options:  # micromamba cannot read the file.
+            assert f"python={PYTHON_VERSION}" in options["create-args"].split()
+        else:
+            assert options == {"python-version-file": ".python-version"}
 
 
-def test_requirement_and_guides_name_the_same_pythons_as_the_classifiers():
-    oldest = SUPPORTED[0]
-    assert (ROOT / ".python-version").read_text() == f"{oldest}\n"
-    assert ".".join(map(str, OLDEST)) == oldest
-    assert f"FROM python:{oldest}-" in (ROOT / "deploy/Dockerfile").read_text()
-    assert f'requires-python = ">={oldest}"' in (ROOT / "pyproject.toml").read_text()
+def test_requirement_and_guides_name_the_python_of_the_version_file():
+    project = (ROOT / "pyproject.toml").read_text()
+    assert re.findall(r"Python :: (3\.\d+)", project) == [PYTHON_VERSION]
+    assert ".".join(map(str, OLDEST)) == PYTHON_VERSION
+    assert f"FROM python:{PYTHON_VERSION}-" in (ROOT / "deploy/Dockerfile").read_text()
+    assert f'requires-python = ">={PYTHON_VERSION}"' in project
     for page in ("README.rst", "docs/operations/installation.rst"):
-        assert f"Python {oldest}" in (ROOT / page).read_text()
+        assert f"Python {PYTHON_VERSION}" in (ROOT / page).read_text()
 
 
 def test_version_is_a_calendar_version():

@@ -1,6 +1,5 @@
-"""Finds an interpreter for each version of Python that kvd supports."""
+"""Finds an interpreter of the Python version that kvd requires."""
 
-import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -11,15 +10,14 @@ from tests.support.pages import ROOT
 from tests.support.variables import download_environment
 from tools.environment import probe_interpreter
 
-SUPPORTED = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text())
-"""The versions that the classifiers name, from the oldest to the newest."""
+PYTHON_VERSION = (ROOT / ".python-version").read_text().strip()
 
 
 def find_python(version: str, directory: Path) -> str:
     """
     Return the path of an interpreter that can create environments, or skip the test.
 
-    :param version: such as "3.14".
+    :param version: such as "3.15".
     :param directory: where micromamba installs one if ``PATH`` has none.
     """
     name = f"python{version}"
