@@ -25,6 +25,7 @@ from kvd.cli.kvctl.errors import (
     describe_error,
 )
 from kvd.cli.kvctl.jobs import wait_for_result
+from kvd.cli.kvctl.preload import are_plain
 from kvd.client import (
     TLS,
     Attempt,
@@ -67,8 +68,7 @@ def client_options(
     :raises CommandError: if a TLS file is unusable.
     """
     files.check()
-    is_plain = all(url.startswith(("http://", "unix://")) for url in urls)
-    if is_plain or not (files.ca or files.certificate):
+    if are_plain(urls) or not (files.ca or files.certificate):
         return {"auth": auth}
     tls = TLS.from_files(
         ca_file=files.ca, cert_file=files.certificate, key_file=files.key
