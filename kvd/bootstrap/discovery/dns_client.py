@@ -72,7 +72,7 @@ class DnsClient:
         if addresses := searchFileForAll(hosts_file, name):
             return frozenset(map(normalize_ip, addresses))
         results = self._search([(host, kind) for kind in _ADDRESS_TYPES])
-        records = [record for it in results if isinstance(it, list) for record in it]
+        records = [*it for it in results if isinstance(it, list)]
         if records:
             return frozenset(normalize_ip(record.to_text()) for record in records)
         errors = [result for result in results if not isinstance(result, list)]

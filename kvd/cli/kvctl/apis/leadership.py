@@ -64,7 +64,7 @@ def _urls_to_try(
     endpoints of followers are left out, because waiting for a dead one takes long.
     """
     followers = [member for member in members if member != leader]
-    useless = [url for member in followers for url in own_urls(member, members)]
+    useless = [*own_urls(member, members) for member in followers]
     urls = [url for url in given if not is_among(url, useless)]
     urls.sort(key=lambda url: not is_among(url, leader.client_urls))
     configured = [parse_endpoint(url) for url in given]
