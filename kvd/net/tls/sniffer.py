@@ -8,7 +8,7 @@ Accepts plaintext and TLS connections on one port, by inspecting their first byt
     TCP --- the plaintext protocol            otherwise
 """
 
-from typing import Any, Final, cast
+from typing import Any, Final, cast, override
 
 from twisted.protocols.tls import TLSMemoryBIOFactory
 
@@ -41,7 +41,8 @@ class AwaitingFirstByteProtocol(PendingConnection):
         protocol.makeConnection(transport)
         protocol.dataReceived(data)
 
-    def abort_handshake(self, why: str) -> None:  # noqa: ARG002 -- the reason is not logged
+    @override
+    def abort_handshake(self, why: str) -> None:
         self._remove_from_pending()
         transport: Any = self.transport
         transport.abortConnection()

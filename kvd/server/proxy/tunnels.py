@@ -14,7 +14,7 @@ holds at most one read and one write buffer per direction.
 
 import socket
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, override
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred, succeed
@@ -148,7 +148,8 @@ class _Side(Protocol):
 
     def writeConnectionLost(self) -> None: ...
 
-    def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's signature
+    @override
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._on_lost()
 
 
@@ -160,7 +161,8 @@ class _SideFactory(Factory):
     def __init__(self, side: _Side) -> None:
         self._side = side
 
-    def buildProtocol(self, addr: IAddress | None) -> Protocol:  # noqa: ARG002 -- Twisted's signature
+    @override
+    def buildProtocol(self, addr: IAddress | None) -> Protocol:
         return self._side
 
 
