@@ -24,7 +24,7 @@ LOOKUP_TIMEOUT_SECONDS: Final = 30.0
 RETRY_SECONDS: Final = 1.0
 """Delay before retrying a host name that did not resolve, as in etcd."""
 
-Lookup = Callable[[str], Deferred[frozenset[str]]]
+type Lookup = Callable[[str], Deferred[frozenset[str]]]
 
 
 def resolve_host(reactor: Reactor, host: str) -> Deferred[frozenset[str]]:

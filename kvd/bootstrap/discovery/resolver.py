@@ -30,7 +30,7 @@ QUERY_TIMEOUTS_SECONDS: Final = (1, 3, 6)
 _PORT: Final = 53
 _LOCAL_SERVERS: Final = ("127.0.0.1", "::1")
 
-Records = list[Rdata] | LookupFailed | Unreachable
+type Records = list[Rdata] | LookupFailed | Unreachable
 """The records that one query has found, or the reason why there are none."""
 
 

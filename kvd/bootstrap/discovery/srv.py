@@ -41,7 +41,7 @@ class SrvTarget:
         return f"{scheme}://{host}:{self.port}"
 
 
-SrvResult = Sequence[SrvTarget] | LookupFailed | Unreachable
+type SrvResult = Sequence[SrvTarget] | LookupFailed | Unreachable
 """The targets of a name's SRV records, or the reason why none are known."""
 
 

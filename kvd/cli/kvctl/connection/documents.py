@@ -13,7 +13,7 @@ from kvd.cli.kvctl.connection.transport import EndpointResponse
 from kvd.cli.kvctl.errors import ErrorResponse, InvalidResponse
 from kvd.health.member import Member
 
-ObjectPairsHook = Callable[[list[tuple[str, Any]]], dict[str, Any]]
+type ObjectPairsHook = Callable[[list[tuple[str, Any]]], dict[str, Any]]
 MEMBERS_PATH: Final = "/v2/members"
 _ID_PATTERN: Final = re.compile("[0-9a-f]{0,16}")
 _NAMES: Final[dict[type, str]] = {str: "string", list: "list", dict: "object"}

@@ -23,7 +23,7 @@ from kvd.net.client_protocol import ErrorKind, error_kind
 
 type KeyFilter = Sequence[bytes] | None
 """A sorted list of keys to read, or None to read all keys."""
-Reporter = Callable[[str], object]
+type Reporter = Callable[[str], object]
 LIMITS: Final = Limits(
     request_seconds=30.0,
     body_bytes_max=32 << 20,

@@ -160,7 +160,7 @@ class EndMarker:
     count: int
 
 
-Line = Header | Record | EndMarker
+type Line = Header | Record | EndMarker
 
 
 def encode(line: Line, api: str = "2") -> bytes:
