@@ -35,6 +35,7 @@ from kvd.raft.messages import (
     VoteResponse,
     WalRead,
 )
+from tests.support.raft_log import entries_of
 
 
 def normal_entry(index, term, data=b""):
@@ -532,7 +533,7 @@ def ack(member: Member, *others: int, index: int | None = None) -> None:
 
 def terms_of(member: Member) -> list[int]:
     log = member.log
-    return [entry.term for entry in log.entries]
+    return [entry.term for entry in entries_of(log)]
 
 
 def make_follower(member: Member, leader: int = 2, term: int | None = None) -> None:

@@ -20,6 +20,7 @@ from kvd.raft.messages import (
     TimeoutNow,
     VoteResponse,
 )
+from tests.support.raft_log import entries_of
 from tests.support.sizes import sized
 
 from .network import (
@@ -373,7 +374,7 @@ def test_new_leaders_noop_entry_commits_entries_of_previous_terms():
     member = start_lone_member((1, 1, 2))
     term = make_leader(member)
     assert terms_of(member) == [1, 1, 2, term]
-    assert member.log.entries[-1][:3] == (4, term, EntryKind.NOOP)
+    assert entries_of(member.log)[-1][:3] == (4, term, EntryKind.NOOP)
     assert member.raft.commit == 0
     ack(member, 2)
     assert member.raft.commit == 4

@@ -7,6 +7,7 @@ import pytest
 from kvd.errors import PeerError
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import EntryKind, Heartbeat, Propose, RequestVote
+from tests.support.raft_log import entries_of
 
 from .network import (
     Network,
@@ -33,7 +34,7 @@ def forwarded(term, data=b"x"):
 
 
 def payloads(member):
-    return [it.data for it in member.log.entries if it.kind is EntryKind.NORMAL]
+    return [it.data for it in entries_of(member.log) if it.kind is EntryKind.NORMAL]
 
 
 @pytest.mark.parametrize("size", [3, 5])

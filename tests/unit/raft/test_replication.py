@@ -24,6 +24,7 @@ from kvd.raft.messages import (
     SnapshotMeta,
 )
 from kvd.raft.progress import ProgressState
+from tests.support.raft_log import entries_of
 
 from .network import (
     Disk,
@@ -164,12 +165,12 @@ def test_ack_beyond_the_leaders_log_is_ignored():
 def test_stale_append_does_not_truncate_matching_log_entries():  # Raft paper 5.3
     member = start_lone_member((1, 1, 1, 1))
     make_follower(member, 2, term=1)
-    before = list(member.log.entries)
+    before = entries_of(member.log)
     member.step(append((1, 1), 1))
-    assert member.log.entries == before
+    assert entries_of(member.log) == before
     assert take_sent(member)[-1].index == 2
     member.step(append((0, 0), 1, 1))
-    assert member.log.entries == before
+    assert entries_of(member.log) == before
 
 
 # raft paper figure 2, rules 3 and 4

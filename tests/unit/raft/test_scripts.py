@@ -46,6 +46,7 @@ from kvd.raft.messages import (
     TimeoutNow,
     VoteResponse,
 )
+from tests.support.raft_log import entries_of
 
 from .network import Disk, Network, configuration, log_of
 
@@ -258,7 +259,7 @@ class Script:
         for member in self.chosen(words):
             log = member.log
             marks = {EntryKind.NOOP: "n", EntryKind.CHANGE: "c", EntryKind.NORMAL: ""}
-            shown = " ".join(f"{e.term}{marks[e.kind]}" for e in log.entries)
+            shown = " ".join(f"{e.term}{marks[e.kind]}" for e in entries_of(log))
             compacted = f"..{log.offset} " if log.offset else ""
             self.say(f"{member.id}: {compacted}{shown} [{member.raft.commit}]")
 

@@ -57,6 +57,7 @@ from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.testing.disk import SimulatedDisk
+from tests.support.raft_log import entries_of
 from tests.unit.server.harness import (
     CONFIG,
     GET,
@@ -234,7 +235,7 @@ def test_recovered_entries_are_freed_after_the_next_snapshot(harness):
     service = harness.start(attrs.evolve(CONFIG, snapshot_count=15))
     harness.run()
     log = service._components.raft.log
-    recovered = log.entries[1]
+    recovered = entries_of(log)[1]
     for _ in range(20):
         harness.fetch(PUT)
     assert log.offset > recovered.index == 2
@@ -313,7 +314,7 @@ def test_request_ids_are_unique_across_restarts(harness, monkeypatch):
         harness.run()
         harness.fetch(PUT)
         harness.stop()
-    entries = service._components.raft.log.entries
+    entries = entries_of(service._components.raft.log)
     ids = [
         peek_request_id(entry.data)
         for entry in entries

@@ -45,6 +45,7 @@ from kvd.store.membership.codec import (
 from kvd.store.membership.feature_level import NEWEST, REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, derive_member_id
+from tests.support.raft_log import entries_of
 from tests.unit.bootstrap.disaster_recovery.force_helpers import (
     BACKUP,
     ME,
@@ -117,7 +118,7 @@ def test_force_new_cluster_turns_a_lone_survivor_into_a_single_member_cluster(
     assert members(harness).count(b'"id"') == 1
     assert b'"peerURLs":["http://10.9.9.9:2380"]' in members(harness)
     harness.stop()
-    entries = service._components.raft.log.entries
+    entries = entries_of(service._components.raft.log)
     # Restarting with or without the flag changes the membership no further.
     for config in (forced, CONFIG):
         harness.lines.clear()
@@ -127,7 +128,7 @@ def test_force_new_cluster_turns_a_lone_survivor_into_a_single_member_cluster(
         assert b'"value":"1"' in harness.fetch(GET)
         assert members(harness).count(b'"id"') == 1
         harness.stop()
-        read = service._components.raft.log.entries
+        read = entries_of(service._components.raft.log)
         assert read[: len(entries)] == entries
         assert [e.kind for e in read].count(EntryKind.CHANGE) == 6
 

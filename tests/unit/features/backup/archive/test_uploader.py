@@ -15,6 +15,7 @@ from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.ranges import iter_record_batches
 from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.protobuf.messages import KeyValue
+from tests.support.raft_log import entries_of
 from tests.support.sizes import sized
 from tests.unit.features.backup.conftest import checksum, read_timelines
 
@@ -104,7 +105,7 @@ def test_long_archive_outage_lets_the_raft_log_be_compacted_and_reports_a_gap(
     live.write(20)
     live.advance(2)
     during = live.now()
-    assert len(live.leader.raft.log.entries) < 10
+    assert len(entries_of(live.leader.raft.log)) < 10
     store.fault = ""
     live.advance(12)
     assert checksum(store.recover()) == checksum(live.leader)
