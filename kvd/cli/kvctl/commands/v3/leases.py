@@ -10,6 +10,7 @@ from kvd.cli.kvctl.commands.v3.keys import (
     print_response,
 )
 from kvd.cli.kvctl.errors import BAD_CONNECTION, CommandError, RetryNotices
+from kvd.cli.kvctl.preload import preload
 
 
 def grant(context: Context) -> None:
@@ -51,6 +52,8 @@ def list_leases(context: Context) -> None:
 def keep_alive(context: Context, pause: Callable[[float], object] = time.sleep) -> None:
     lease = int(context.args[0])
     gateway = connect_gateway(context)
+    if not context.is_set("once"):
+        preload(gateway.cluster.endpoints)
     ttl, renewed = 0, time.monotonic()
     notices = RetryNotices(context.warn, "cannot renew the lease, retrying")
     while True:
