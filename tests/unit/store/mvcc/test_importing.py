@@ -14,6 +14,7 @@ from kvd.store.mvcc.importing import (
 )
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.protobuf import messages as pb
+from tests.support.internal_sizes import with_drawn_sizes
 from tests.support.sizes import random_runs
 from tests.support.watch_listener import Listener
 from tests.unit.store.mvcc.conftest import Subject, finished
@@ -186,6 +187,7 @@ def test_imported_keys_that_share_a_revision_stay_distinct_in_an_etcd_export(sub
 
 
 @pytest.mark.parametrize("seed", range(random_runs(20)))
+@with_drawn_sizes
 def test_checksum_after_imports_does_not_depend_on_garbage_collection_or_restores(seed):
     random, eager, lazy = Random(seed), Subject(), Subject()
     eager.grant(1)
