@@ -60,7 +60,7 @@ def test_watcher_keeps_no_reference_to_its_request(member):
 
     stream = member.api.watches.watch(Caller(), Outlet())
     stream.on_request(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
-    (watcher,) = stream._watchers.values()
+    (watcher,) = stream._watchers.by_id.values()
     assert not any(isinstance(value, pb.Message) for value in vars(watcher).values())
 
 
