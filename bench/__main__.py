@@ -29,7 +29,8 @@ def main() -> int:
     )
     name = parser.parse_args(sys.argv[1:2] or ["--help"]).name
     del sys.argv[1]
-    return import_module(f"bench.{name}").main()
+    status: int = import_module(f"bench.{name}").main()
+    return status
 
 
 if __name__ == "__main__":

@@ -166,7 +166,8 @@ def iteration_counts(metrics: bytes) -> Counter[float]:
 
     :param metrics: the body of ``/metrics``. etcd has no such histogram.
     """
-    counts, shorter = Counter(), 0
+    counts: Counter[float] = Counter()
+    shorter = 0
     for bound, count in _ITERATION_BUCKET.findall(metrics):
         counts[float(bound)] = int(float(count)) - shorter
         shorter = int(float(count))

@@ -72,7 +72,7 @@ def _own_file_systems(members: Sequence[Server]) -> Iterator[Inject]:
 
 @contextmanager
 def _freeze(member: Server) -> Iterator[None]:
-    command = ["sh", "-c", _FREEZE, member.location.directory / "disk"]
+    command = ["sh", "-c", _FREEZE, str(member.location.directory / "disk")]
     with subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True) as sh:
         yield
     if sh.returncode:

@@ -124,7 +124,8 @@ def _started(label: str, path: str, keys: int, parent: Path) -> Iterator[Member]
         directory = stack.enter_context(tempfile.TemporaryDirectory(dir=parent))
         configure = partial(single_member, directory=Path(directory).resolve())
         if label == ETCD:
-            server = configure(Implementation.ETCD, **{"enable-v2": False})
+            server = configure(Implementation.ETCD)
+            server.options["enable-v2"] = False
             # With a configuration file, older releases leave the gateway off.
             server.options["enable-grpc-gateway"] = True
             server.program = path

@@ -7,7 +7,7 @@ Every operation checks its responses, so that a row cannot measure an error.
 import hashlib
 import json
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from http.client import HTTPConnection
@@ -38,8 +38,8 @@ _TIMEOUT_SECONDS = 300
 _SHRUNK_SECONDS = 2
 _GROWN_SECONDS = IDLE_SECONDS + 3
 _OLD_VALUE, _NEW_VALUE = b"o" * 256, b"n" * 256
-_ALL = {"key": PREFIX, "range_end": PREFIX_END}
-_OLDEST = {"limit": 1, "sort_target": "CREATE", "sort_order": "ASCEND"}
+_ALL: dict[str, Any] = {"key": PREFIX, "range_end": PREFIX_END}
+_OLDEST: dict[str, Any] = {"limit": 1, "sort_target": "CREATE", "sort_order": "ASCEND"}
 _QUIET_KEY = b"/quiet"
 # With more than 16 watchers, a client of kvd no longer catches up together with others.
 _HOSTS, _WATCHERS_PER_HOST = 20, 17
@@ -75,7 +75,7 @@ class Scenario:
         self._keys = keys
         self._order = Random(1).sample(range(keys), keys)
 
-    def rows(self) -> Iterator[Row]:
+    def rows(self) -> Generator[Row]:
         """Yield each row once the server is prepared for it."""
         write = partial(put_keys, self._server, self._order, puts_in_txn=PUTS_IN_TXN)
         yield Row("Create N keys", partial(write, _OLD_VALUE), _GROWN_SECONDS)
@@ -101,7 +101,8 @@ class Scenario:
         return map(decode, response) if method.server_streams else decode(response)
 
     def _put_quiet_key(self) -> int:
-        return self._call("KV/Put", key=_QUIET_KEY).header.revision
+        response: pb.PutResponse = self._call("KV/Put", key=_QUIET_KEY)
+        return response.header.revision
 
     def _connect(self, source: str = HOST) -> closing[HTTPConnection]:
         port = self._server.port
@@ -156,8 +157,8 @@ class Scenario:
         yield Row("Replay N events with prev_kv", partial(replay, prev_kv=True))
 
     @contextmanager
-    def _watch(self, **fields: object) -> Iterator[Iterator[pb.WatchResponse]]:
-        requests = SimpleQueue()
+    def _watch(self, **fields: Any) -> Iterator[Iterator[pb.WatchResponse]]:
+        requests: SimpleQueue[pb.WatchRequest | None] = SimpleQueue()
         requests.put(pb.WatchRequest(create_request=pb.WatchCreateRequest(**fields)))
         watch = self._client.call("Watch/Watch")
         call = watch(iter(requests.get, None), _TIMEOUT_SECONDS)
@@ -235,7 +236,7 @@ class Scenario:
         get_owner = pb.RequestOp(request_range=pb.RangeRequest(**_ALL, **_OLDEST))
         response = self._call(
             "KV/Txn",
-            compare=[pb.Compare(key=key, target="CREATE", create_revision=0)],
+            compare=[pb.Compare(key=key, target=pb.Compare.CREATE, create_revision=0)],
             success=[_put(key, b""), get_owner],
         )
         _expect("succeeded", response.succeeded, True)

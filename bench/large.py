@@ -217,7 +217,8 @@ def _latency_probe(server: Server) -> Iterator[Callable[[], list[float]]]:
 
     def take_latencies() -> list[float]:
         ours.send(None)
-        return ours.recv()
+        latencies: list[float] = ours.recv()
+        return latencies
 
     try:
         yield take_latencies
@@ -228,7 +229,8 @@ def _latency_probe(server: Server) -> Iterator[Callable[[], list[float]]]:
 
 def _probe(port: int, pipe: Connection) -> None:
     with V3Client(port) as client:
-        put, request, times = client.call("KV/Put"), new_put(b"/probe"), []
+        put, request = client.call("KV/Put"), new_put(b"/probe")
+        times: list[float] = []
         due = time.monotonic()
         while True:
             if pipe.poll(max(0.0, due - time.monotonic())):

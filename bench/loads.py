@@ -7,6 +7,7 @@ import selectors
 import socket
 import subprocess
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from bench.table import BenchFailed, Measurement, read_wrk
@@ -170,7 +171,7 @@ class Clients:
                 (HOST, server.port), TIMEOUT_SECONDS, (source, 0)
             )
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self._selector.register(client, selectors.EVENT_READ)
+            self._selector.register(client, selectors.EVENT_READ, client)
             self.sockets.append(client)
 
     def close(self) -> None:
@@ -178,17 +179,17 @@ class Clients:
         for client in self.sockets:
             client.close()
 
-    def receive_chunks(self):
+    def receive_chunks(self) -> Iterator[tuple[socket.socket, bytes]]:
         """Yield (socket, data) for each chunk received, indefinitely."""
         while True:
             ready = self._selector.select(TIMEOUT_SECONDS)
             if not ready:
                 raise BenchFailed("no response was received")
             for key, _ in ready:
-                data = key.fileobj.recv(65536)
+                data = key.data.recv(65536)
                 if not data:
                     raise BenchFailed("a connection was closed")
-                yield key.fileobj, data
+                yield key.data, data
 
     def read_until_all_contain(self, end: bytes, count: int) -> None:
         """Read until every connection has received ``end`` at least ``count`` times."""

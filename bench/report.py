@@ -79,8 +79,12 @@ class Results:
 
         :raises ValueError: runs that share a table used different etcd releases.
         """
-        native, pure, failovers, sizes, servers = {}, {}, {}, [], set()
-        v2_servers, failover_servers, tools = set(), set(), []
+        native: dict[tuple[str, str], dict[str, Any]] = {}
+        pure: dict[tuple[str, str], dict[str, Any]] = {}
+        failovers: dict[str, Rows] = {}
+        servers: set[str] = set()
+        v2_servers: set[str] = set()
+        failover_servers, sizes, tools = set(), [], []
         for file in sorted(directory.glob("*.json")):
             run = json.loads(file.read_text())
             if "tools" in run:
@@ -108,10 +112,11 @@ class Results:
             raise ValueError(f"each API in {directory} must use one etcd release")
         sizes.sort(key=lambda rows: (float(rows[0][0].split()[0]), rows[0][0]))
         (etcd,), (etcd_v2,) = servers, v2_servers or servers
+        (etcd_failover,) = failover_servers
         return cls(
             etcd,
             etcd_v2,
-            *failover_servers,
+            etcd_failover,
             native,
             pure,
             failovers,

@@ -65,7 +65,7 @@ from tests.support.servers import (
 
 NAMES = {1: "", 3: ", three members"}
 # Puts of 16 KiB can exceed the default quota within one row.
-QUOTA = {"quota-backend-bytes": 8 << 30}
+QUOTA: dict[str, Any] = {"quota-backend-bytes": 8 << 30}
 LOADS = {
     "PUT": ("PUT", ""),
     "GET": ("GET", LOCAL_READ),
@@ -259,7 +259,8 @@ class Bench:
         if not (self._wanted(memory) or self._wanted(restart)):
             return
         snapshot_count = round(self._size.keys * SNAPSHOT_PART / keys_in_entry)
-        with self._servers(1, **{"snapshot-count": snapshot_count}) as servers:
+        options: dict[str, Any] = {"snapshot-count": snapshot_count}
+        with self._servers(1, **options) as servers:
             resident = {}
             for server in servers.values():
                 load(server, self._size.keys)
@@ -353,7 +354,9 @@ class Bench:
             if case.fault in faults.NEEDS_ROOT and os.geteuid():
                 _log(f"skipping {name}, which needs root")
                 continue
-            results = {who: [] for who in (*self._etcds, "kvd")}
+            results: dict[str, list[failover.Failover]] = {
+                who: [] for who in (*self._etcds, "kvd")
+            }
             for _, who in product(range(self._size.rounds), results):
                 with self._cluster(who, case.members) as servers:
                     results[who].append(failover.measure(servers, case))
@@ -591,7 +594,8 @@ def _disk_gibibytes(arguments: argparse.Namespace) -> int:
     """Return enough space for all members of a run."""
     if arguments.sizing:
         members = 4 if arguments.follower else 2
-        return 4 + ceil(6 * members * max(arguments.sizing))
+        largest: float = max(arguments.sizing)
+        return 4 + ceil(6 * members * largest)
     return (6 if arguments.quick else 16) * max(len(arguments.etcd), 1)
 
 

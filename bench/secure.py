@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import cast
 
 from hpack import Decoder, Encoder
 
@@ -198,7 +199,9 @@ class _Connection:
         if headers is None:
             table = self._decoder.header_table.dynamic_entries
             before = list(table)
-            headers = self._decoded[block] = self._decoder.decode(block)
+            # hpack's annotations describe only its raw mode, which returns bytes.
+            decoded = cast(Sequence[tuple[str, str]], self._decoder.decode(block))
+            headers = self._decoded[block] = decoded
             if list(table) != before:
                 self._decoded.clear()
         return headers

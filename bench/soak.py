@@ -176,8 +176,9 @@ class Soak:
     async def _round(self, number: int) -> None:
         """Load kvd and then etcd, skipping etcd once it has had a violation."""
         loads = {make: load for make, load in self.loads.items() if not load.broken}
+        parts = sum(PARTS[make] for make in loads)
         for make, load in loads.items():
-            seconds = PARTS[make] / sum(map(PARTS.get, loads)) * self._round_seconds
+            seconds = PARTS[make] / parts * self._round_seconds
             await load.run(self._inject_fault(make, number, seconds))
             memory = f"{self.servers[make][0].anonymous_bytes() / 2**20:.0f} MiB"
             log(f"round {number + 1} of {self._rounds}: {make.value}: {memory}, {load}")

@@ -49,6 +49,8 @@ _UNKNOWN_OUTCOME_CODES: Final = {
     grpc.StatusCode.UNAVAILABLE,
 }
 
+type _Operation = Callable[[ResourceKind], Coroutine[Any, Any, object]]
+
 
 def channel_to(servers: Sequence[Server]) -> grpc.aio.Channel:
     """Create a gRPC channel that balances round-robin over the reachable members."""
@@ -138,7 +140,7 @@ class ControlPlane:
                 f"unknown outcomes{'' if self.disturbed else ' without faults'}"
             ] += 1
             return None
-        response = method.response.FromString(result)
+        response: Any = method.response.FromString(result)  # Each one has a header.
         self._newest = max(self._newest, response.header.revision)
         return response
 
@@ -258,10 +260,12 @@ class ControlPlane:
         open_stream = kind.channel.stream_stream(
             method.path, method.request.SerializeToString, method.response.FromString
         )
-        create = {"key": kind.prefix, "range_end": kind.end, "prev_kv": True}
+        create = pb.WatchCreateRequest(
+            key=kind.prefix, range_end=kind.end, prev_kv=True
+        )
         while True:
             stream = open_stream()
-            create["start_revision"] = watcher.next_revision
+            create.start_revision = watcher.next_revision
             try:
                 await stream.write(pb.WatchRequest(create_request=create))
                 await self._consume_stream(stream, watcher)
@@ -357,14 +361,14 @@ class ControlPlane:
                 await asyncio.gather(*created)
             await self._check_watchers(kind)
         self.seconds.clear()
-        busy = {
+        busy: dict[_Operation, float] = {
             self._write: WRITES,
             self._read: READS,
             self._list: LISTS,
             self._compact: COMPACTIONS,
         }
-        for do, rate in busy.items():
-            self._spawn(self._pace(rate, do, self._busy))
+        for operation, busy_rate in busy.items():
+            self._spawn(self._pace(busy_rate, operation, self._busy))
 
     def _spawn(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[None]:
         task = self._tasks.create_task(self._catch_violations(work))
@@ -385,7 +389,7 @@ class ControlPlane:
     async def _pace(
         self,
         rate: float,
-        do: Callable[[ResourceKind], Coroutine[Any, Any, object]],
+        do: _Operation,
         wanted: asyncio.Event | None = None,
     ) -> None:
         """

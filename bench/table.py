@@ -155,7 +155,8 @@ def table(figures: Sequence[BenchResult]) -> str:
 
     ``ahead`` names the better server, and ``p50`` and ``p99`` are latency ratios.
     """
-    headings, rows = ["kvd / etcd"], {}
+    headings = ["kvd / etcd"]
+    rows: dict[str, list[str]] = {}
     for figure in figures:
         if figure.release not in headings:
             headings += [figure.release, "spread", "p50", "p99", "ahead"]

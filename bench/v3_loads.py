@@ -179,7 +179,8 @@ class V3Client:
 
     def call_each(self, path: str, requests: Iterable[pb.Message | bytes]) -> None:
         """Call a method once per request with bounded concurrency, and wait for all."""
-        call, waiting = self.call(path), deque()
+        call = self.call(path)
+        waiting: deque[grpc.Future] = deque()
         for request in requests:
             waiting.append(call.future(request))
             if len(waiting) == _CALLS_IN_FLIGHT:

@@ -152,7 +152,8 @@ class Workloads:
     async def typed_configuration(self) -> int:
         """Build an object of all existing keys."""
         names = {key.removeprefix(self.prefix).split("/")[0] for key, _ in self.keys}
-        model = TypedDict("model", dict.fromkeys(names, dict[str, bytes]))
+        # mypy expects the fields to be a literal.
+        model = TypedDict("model", dict.fromkeys(names, dict[str, bytes]))  # type: ignore[misc]
         config = await result(self.client.config(self.prefix, build=model))
         return sum(map(len, config.current.values()))
 
@@ -171,7 +172,10 @@ class TwistedWorkloads(Workloads):
             return len(list(instances))
 
     async def read_configuration(self) -> Any:
-        async with recipes.ConfigWatcher(self.client, self.path) as configuration:
+        watcher: recipes.ConfigWatcher[Any] = recipes.ConfigWatcher(
+            self.client, self.path
+        )
+        async with watcher as configuration:
             return dict(configuration)
 
     async def service_agent(self) -> int:

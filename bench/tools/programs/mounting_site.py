@@ -3,6 +3,7 @@
 import json
 import sys
 from pathlib import Path
+from typing import Any
 
 from twisted.internet import reactor
 from twisted.web.resource import Resource
@@ -18,7 +19,8 @@ def main(configuration: str, port: str) -> None:
     member = KvdService(reactor=reactor, config=config)
     root = Resource()
     root.putChild(b"kvd", resource(member))
-    reactor.listenTCP(int(port), Site(root), interface="127.0.0.1")
+    site: Any = Site(root)  # Twisted's annotations reject its own factory.
+    reactor.listenTCP(int(port), site, interface="127.0.0.1")
     member.startService()
     reactor.run()
 
