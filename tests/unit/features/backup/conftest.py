@@ -124,9 +124,7 @@ def start(monkeypatch, store, latency):
             self.stop = lambda: succeed(None)
 
     monkeypatch.setattr(components, "ThreadWorker", Worker)
-    monkeypatch.setattr(
-        "kvd.features.backup.archive.stores.open_store", lambda _: store
-    )
+    monkeypatch.setattr("kvd.server.components.open_store", lambda _: store)
 
     def start(members=1, *, seed=0, **options):
         config = partial(Config, **{"backup_url": "file:///unused", **options})

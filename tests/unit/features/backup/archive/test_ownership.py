@@ -95,9 +95,7 @@ def test_former_owner_yields_to_a_handover_that_raced_with_its_own(start, store)
 
 
 def test_members_report_an_archive_that_they_do_not_share(start, monkeypatch):
-    monkeypatch.setattr(
-        "kvd.features.backup.archive.stores.open_store", lambda _: MemoryStore()
-    )
+    monkeypatch.setattr("kvd.server.components.open_store", lambda _: MemoryStore())
     live = start(3)
     for _ in range(2):
         live.advance(4)

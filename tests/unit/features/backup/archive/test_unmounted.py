@@ -42,7 +42,7 @@ class Share:
 
 @pytest.fixture(params=["kvd", ""], ids=["subdirectory", "mount point"])
 def share(request, start, tmp_path, monkeypatch):
-    monkeypatch.setattr("kvd.features.backup.archive.stores.open_store", open_store)
+    monkeypatch.setattr("kvd.server.components.open_store", open_store)
     return Share(tmp_path, request.param)
 
 
