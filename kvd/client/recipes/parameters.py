@@ -11,10 +11,11 @@ import sys
 from annotationlib import Format, get_annotations
 from collections.abc import Callable, Sequence
 from functools import cached_property, lru_cache, partial
-from types import SimpleNamespace
 from typing import Any, Final, get_type_hints, is_typeddict
 
 import attrs
+
+from kvd.client.validation import resolve_annotation
 
 _MODEL_MARKS: Final = ("__dataclass_fields__", "__attrs_attrs__", "_fields")
 _CACHED_CLASSES_MAX: Final = 256
@@ -51,8 +52,7 @@ class Parameter:
             members = vars(self._owner).items()
             scope |= {name: it for name, it in members if isinstance(it, type)}
             scope[self._owner.__name__] = self._owner
-        holder = SimpleNamespace(__annotations__={"kind": self._annotation})
-        return get_type_hints(holder, scope)["kind"]
+        return resolve_annotation(self._annotation, scope)
 
 
 @attrs.frozen
