@@ -4,6 +4,12 @@ Measure how a member's CPU time per operation grows with the size of its store.
 Each round starts one member for every server and store size. They then take turns at
 each row of :mod:`bench.growth_rows`, so that changes in the machine's speed affect them
 about equally.
+
+An operation is repeated until it has used 0.2 CPU seconds, unless it changes the whole
+store. The row also includes the background work that follows, until the member is idle.
+That covers freeing compacted history, and the snapshot that kvd saves after a load. A
+garbage collection counts toward the row that triggers it, which adds to the variation
+between rounds.
 """
 
 import argparse

@@ -2,6 +2,14 @@
 The rows of the growth benchmark, as one scenario on a store of N keys.
 
 Every operation checks its responses, so that a row cannot measure an error.
+
+* Keys have 256-byte values. They are written in random order, 100 to a transaction.
+* Watchers that resume or replay start N updates behind. The 340 watchers connect to the
+  JSON gateway from 20 addresses, and each receives one event.
+* The lock uses the requests of etcd's ``concurrency.Mutex`` without a lease. Its prefix
+  has N deleted keys that are not compacted yet.
+* The queue is the recipe of kvd's Python client, on both servers. Its items are small,
+  and are created in order.
 """
 
 import hashlib

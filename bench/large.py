@@ -4,6 +4,15 @@ Benchmarks large v3 stores, on one server at a time.
 ``python -m bench run --large`` measures maintenance operations with a million keys,
 while another process puts one key every 20 ms to measure latency. ``--sizing`` measures
 the memory, disk space and time that a member needs for a store of a given size.
+
+The first loads keys of 256 bytes, lists pages, overwrites and compacts, lets 10,000
+leases expire at once, and kills and restarts the server.
+
+The second loads one member with values of 4 KiB, 16 to a transaction. It kills and
+restarts the member, waits until it has written its snapshot, and adds a second member.
+With ``--single-puts``, the restart replays more entries. With ``--follower``, the
+member restarts once the other two have written their snapshots, and the new member is
+the fourth.
 """
 
 import multiprocessing

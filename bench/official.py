@@ -15,6 +15,10 @@ from etcd 3.6 or later.
 Each round starts new clusters and runs each workload on all of them, in a rotating
 order. The tables show medians over the rounds, and a ratio is the median of the rounds'
 ratios. CPU time is that of all members together, without the tool's.
+
+In ``watch``, ten clients write one key as fast as they can, and the rate counts each
+event once per watcher. ``watch-latency`` writes 100 times per second after an initial
+burst, and measures an event's latency from the response to its put.
 """
 
 import argparse
