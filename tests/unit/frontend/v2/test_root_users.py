@@ -9,6 +9,7 @@ from kvd.store.membership.feature_level import V2_ACCESS_RULE
 from kvd.store.mvcc.accounts import User
 from kvd.store.protobuf.messages import Permission
 from kvd.store.v2.accounts import PutUser
+from kvd.store.v2.auth_codec import SetAuthEnabled
 from kvd.store.v2.commands import V2Identity
 from tests.support.client_port import Port
 from tests.unit.frontend.v2.accounts import (
@@ -117,6 +118,26 @@ def test_v3_root_can_enable_v2_auth_and_then_loses_v2_access(v3_auth_port):
         request_as(v3_auth_port, "DELETE", "/v2/auth/enable", "root:other").status
         == 200
     )
+
+
+def test_open_connection_logs_in_again_when_the_other_apis_users_apply(v3_auth_port):
+    port, client = v3_auth_port, v3_auth_port.connect()
+    get = f"GET /v2/keys HTTP/1.1\r\nHost: k\r\n{basic_auth_header('root')}\r\n\r\n"
+
+    def read_status():
+        client.send(get)
+        port.settle()
+        return port.read(client.output)[0].status
+
+    # Each API counts its own changes, so the two counts can be equal by chance.
+    port.v3.accounts.revision = 5
+    # The connection remembers a login once the password cache has confirmed it.
+    assert [read_status(), read_status()] == [200, 200]
+    enable_auth(port)
+    assert port.auth.index == port.v3.accounts.revision
+    assert [read_status(), read_status()] == [200, 200]
+    apply_auth_change(port, SetAuthEnabled(False))
+    assert read_status() == 200
 
 
 def test_v2_user_does_not_make_the_v3_user_of_the_same_name_root(v3_auth_port):
