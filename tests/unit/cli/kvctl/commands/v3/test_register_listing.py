@@ -2,9 +2,11 @@
 
 import json
 import warnings
+from types import SimpleNamespace
 
 import pytest
 
+from kvd.cli.kvctl.commands.v3 import register
 from kvd.cli.kvctl.commands.v3.register_listing import Entry, Listing
 from kvd.cli.kvctl.errors import CommandError, RetryNotices
 from kvd.client.recipes import Instance
@@ -20,10 +22,11 @@ class Host:
 
     def __init__(self, member, address):
         self.member, self.wire, self.lines = member, Wire(member), []
-        entry = Entry("/services", "web", Instance("w1", address, {"zone": "a"}), TTL)
+        instance = Instance("w1", address, {"zone": "a"})
+        self.entry = Entry("/services", "web", instance, TTL)
         notices = RetryNotices(self.lines.append, "not registered")
         client = member.v3_client(http=self.wire)
-        self.listing = Listing(client, entry, self.lines.append, notices)
+        self.listing = Listing(client, self.entry, self.lines.append, notices)
 
     def check(self, results):
         """Report a check every two seconds. ``+`` passes, and ``-`` fails."""
@@ -162,3 +165,21 @@ def test_rejected_registration_is_reported_once_and_tried_again(host, store):
     host.wire.outage = None
     host.check("+")
     assert address(store) == "a:80"
+
+
+def test_check_that_passes_after_a_stop_signal_does_not_register_again(
+    member, host, store, monkeypatch
+):
+    def pass_after_leaving():
+        assert monitor.leave()
+
+    host.check("+")
+    context = SimpleNamespace(duration_flag=lambda _: 0)
+    check = SimpleNamespace(run=pass_after_leaving, close=lambda: None)
+    monitor = register.Monitor(context, host.entry, check)
+    monkeypatch.setattr(monitor, "_connect", lambda: host.listing)
+    monkeypatch.setattr(register, "run_coroutine", member.result_of)
+    monkeypatch.setattr(register, "reap_orphans", lambda _: None)
+    monitor._run_checks(None)
+    member.advance(2)
+    assert store.get(KEY) is None
