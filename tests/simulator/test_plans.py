@@ -19,7 +19,7 @@ from tests.simulator.simulation import (
 )
 from tests.simulator.upgrades import LOWEST_LEVEL
 
-FLAGS = [field.name for field in attrs.fields(SeedPlan) if field.type == "bool"]
+FLAGS = [field.name for field in attrs.fields(SeedPlan) if field.type is bool]
 LEVELS = {f"from level {level}": level for level in range(LOWEST_LEVEL, OLD + 1)}
 
 INCOMPATIBLE = {
