@@ -139,7 +139,8 @@ def test_every_code_block_in_a_tutorial_is_run_by_a_test(document):
 
 def test_make_test_target_runs_linters_type_checks_and_all_test_suites():
     def plan(*targets):
-        command = ["make", "--dry-run", *targets]
+        # Even a dry run of native would wait for the lock of a build in progress.
+        command = ["make", "--dry-run", "--assume-old=native", *targets]
         return subprocess.check_output(command, cwd=ROOT, text=True)
 
     checks = shlex.split(re.search(r"checks.py .* --jobs=\d+ (.*)", plan("test"))[1])
