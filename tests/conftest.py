@@ -3,6 +3,7 @@
 import gc
 import os
 import signal
+import sys
 from collections.abc import Iterator
 from unittest import TestCase
 
@@ -97,6 +98,17 @@ def pytest_collection_finish() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(YOUNG_MAX)
+
+
+@pytest.fixture(autouse=True)
+def eager_imports() -> Iterator[None]:
+    """Fail a test that leaves the tools' lazy imports on, for all later tests."""
+    before = sys.get_lazy_imports()
+    yield
+    if sys.get_lazy_imports() != before:
+        sys.set_lazy_imports(before)
+        sys.set_lazy_imports_filter(None)
+        pytest.fail("the test has made imports lazy; run the tool in a subprocess")
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from kvd.base.disk import RealDisk
-from kvd.cli import command, restore
+from kvd.cli import restore
 from kvd.cli.kvctl.streams import Streams
 from kvd.errors import StorageError
 from kvd.replica.storage.contents import read_contents
@@ -404,13 +404,12 @@ def test_restore_prints_its_help(shell):
     assert "--bump-revision TEXT" in shell.out
 
 
-def test_kvd_command_dispatches_to_restore(monkeypatch, capsys):
-    monkeypatch.setattr(sys, "argv", ["kvd", "restore", "--help"])
-    monkeypatch.setattr(command, "_exit_on_signals", lambda status: None)
-    with pytest.raises(SystemExit) as ended:
-        command.main()
-    assert ended.value.code == 0
-    assert "kvd restore [OPTIONS] [SOURCE]" in capsys.readouterr().out
+def test_kvd_command_dispatches_to_restore():
+    # The command changes the imports and signal handlers of its whole process.
+    program = "from kvd.cli.command import main; main()"
+    arguments = [sys.executable, "-c", program, "restore", "--help"]
+    output = subprocess.check_output(arguments, text=True)
+    assert "kvd restore [OPTIONS] [SOURCE]" in output
 
 
 @pytest.mark.slow
