@@ -228,6 +228,7 @@ class WatcherGroup:
     :ivar position: the next revision to match against the watchers.
     :ivar first_undelivered: the oldest revision that a watcher's listener could not
         accept. The state machine reads and resets this after each batch.
+    :ivar deliveries: how often a watcher of the group has been passed changes.
     """
 
     def __init__(
@@ -237,6 +238,7 @@ class WatcherGroup:
         self._skipper: Final = skipper
         self._matches_max: Final = matches_max
         self.first_undelivered = NEVER
+        self.deliveries = 0
         self._index = _WatcherIndex()
         self._queued: dict[Interval, _Delivery] = {}
         # The changes still to be matched against the watchers, if the last batch ended
@@ -450,6 +452,7 @@ class WatcherGroup:
             if first == len(changes):
                 return
             changes = changes[first:] if first else changes
+        self.deliveries += 1
         if not listener.on_changes(changes, self.position - 1):
             watcher.position = mod_revision_of(changes[0])
             self.first_undelivered = min(self.first_undelivered, watcher.position)

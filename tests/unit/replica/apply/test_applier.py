@@ -16,6 +16,7 @@ from kvd.store.membership.codec import (
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import RejectedChange
+from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.machine import V3
 from kvd.store.protobuf import messages as pb
 from kvd.store.state_machine import run_to_completion
@@ -26,6 +27,7 @@ from kvd.store.v2.commands import Command, Op, V2Identity, encode_command
 from kvd.store.v2.events import Event
 from kvd.store.v2.machine import V2
 from kvd.store.v2.permissions import Permissions
+from tests.support.watch_listener import Listener
 
 from .conftest import GUEST, NOW, SECOND, Machines
 
@@ -39,14 +41,30 @@ def test_applying_an_entry_returns_the_state_machines_result_with_the_request_id
     assert machines.applier.applied_index == 1
 
 
-def test_applier_reports_the_size_of_the_stores_and_their_compacted_history():
-    v3 = V3()
+def machines_with(v3):
     machines = Machines(lambda others, cluster: Applier([*others, v3], cluster))
     machines.bootstrap()
-    member_id, applier = machines.record(0).member_id, machines.applier
+    member_id = machines.record(0).member_id
     publish = encode_publish_request(member_id, "m", (), feature_level=NEWEST)
     machines.request("cluster", publish)
     machines.request("cluster", encode_feature_level_request(NEWEST))
+    return machines
+
+
+def test_applier_counts_the_deliveries_to_v3_watchers():
+    v3 = V3()
+    machines = machines_with(v3)
+    for key in (b"a", b"a", b"b"):
+        v3.watchers.watch(interval(key, b""), position=2, listener=Listener())
+    machines.request("v3", pb.Request(put=pb.PutRequest(key=b"a")).SerializeToString())
+    machines.applier.deliver_watch_events()
+    assert machines.applier.watch_deliveries() == 2
+
+
+def test_applier_reports_the_size_of_the_stores_and_their_compacted_history():
+    v3 = V3()
+    machines = machines_with(v3)
+    applier = machines.applier
     machines.set("/a", "x" * 10_000)
     put = pb.Request(put=pb.PutRequest(key=b"a", value=bytes(10_000)))
     compact = pb.Request(compaction=pb.CompactionRequest(revision=3))

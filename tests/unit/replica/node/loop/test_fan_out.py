@@ -6,6 +6,7 @@ from kvd.replica.node.loop.fan_out import (
     FAN_OUT_ENTRIES_MAX,
     FAN_OUT_SECONDS_MAX,
     FAN_OUT_SECONDS_PER_ENTRY,
+    FAN_OUT_WATCHERS_MIN,
 )
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.machine import V3
@@ -54,8 +55,11 @@ class FanOut:
             self.cluster.step()
 
 
-def test_rapid_writes_to_a_key_with_many_watchers_are_merged_with_bounded_delay():
-    fan_out = FanOut(MANY)
+@pytest.mark.parametrize("watchers", [FAN_OUT_WATCHERS_MIN, MANY])
+def test_rapid_writes_to_a_key_with_many_watchers_are_merged_with_bounded_delay(
+    watchers,
+):
+    fan_out = FanOut(watchers)
     started_at = fan_out.cluster.clock.seconds()
     for _ in range(200):
         fan_out.put()
@@ -67,7 +71,8 @@ def test_rapid_writes_to_a_key_with_many_watchers_are_merged_with_bounded_delay(
 
 
 @pytest.mark.parametrize(
-    ("watchers", "gap"), [(CALLBACKS_MAX, 0), (MANY, FAN_OUT_SECONDS_PER_ENTRY)]
+    ("watchers", "gap"),
+    [(FAN_OUT_WATCHERS_MIN - 1, 0), (MANY, FAN_OUT_SECONDS_PER_ENTRY)],
 )
 def test_watch_events_are_not_delayed_with_few_watchers_or_infrequent_writes(
     watchers, gap
