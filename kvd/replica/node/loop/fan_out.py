@@ -26,7 +26,8 @@ UNPUBLISHED_BYTES_MAX: Final = 8 << 20
 FAN_OUT_WATCHERS_MIN: Final = 128
 """
 A delivery to this many v3 watchers is followed by a pause, as is one that took several
-reactor iterations. With 333 on each of three members, it saves a third of the CPU time.
+reactor iterations. With 333 on each of three members, it saves up to a third of the
+CPU time.
 """
 
 FAN_OUT_SECONDS_PER_ENTRY: Final = 0.002
