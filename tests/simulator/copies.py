@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from kvd.raft.messages import RaftRole
 from tests.simulator.going_back import DiskCopies, settled_members
+from tests.simulator.simulated_member import EPOCH_NS
 
 if TYPE_CHECKING:
     from tests.simulator.cluster import CheckedCluster
@@ -44,6 +45,10 @@ class CopiesRestore:
             return False
         has_progressed = leader.raft.applied_index > copies.last_index
         if not has_progressed or self._random.random() > RESTORE_SHARE:
+            return False
+        # Recoveries are ordered only if the clock is not behind that of the last one
+        # (docs/design/restore.rst), and a move may have bumped by a fast clock.
+        if EPOCH_NS + int(cluster.virtual_time.now * 1e9) < cluster.bumped_at_ns:
             return False
         branch = cluster.restore_disks(copies)
         for machine in cluster.machines.values():
