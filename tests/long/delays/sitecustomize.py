@@ -105,6 +105,7 @@ def _delay_fsyncs(fsync):
 
 
 if _SECONDS_MAX:
+    Random("")  # The first such seed imports a module, and tests look for late imports.
     socket.socket.recv = _delay_reads(socket.socket.recv)
     socket.socket.recv_into = _delay_reads(socket.socket.recv_into)
     os.fsync = _delay_fsyncs(os.fsync)
