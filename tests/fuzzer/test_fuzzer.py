@@ -39,10 +39,8 @@ def test_short_fuzzing_run_finds_no_client_behavior_that_harms_the_server(tmp_pa
     assert "15 cases" in result.stdout
 
 
-# In one test, they would come close to the limit for a hang on a busy machine.
-@pytest.mark.parametrize("part", range(4))
-def test_attacks_that_the_fuzzer_found_earlier_no_longer_harm_the_server(part):
-    result = fuzz("--replay", *sorted(FOUND.glob("*.json"))[part::4])
+def test_attacks_that_the_fuzzer_found_earlier_no_longer_harm_the_server():
+    result = fuzz("--replay", *sorted(FOUND.glob("*.json")))
     assert result.returncode == 0, result.stdout + result.stderr
 
 
