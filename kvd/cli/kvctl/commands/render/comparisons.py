@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from kvd.base.stored_text import find_bool
+from kvd.cli.kvctl.commands.render.sequences import as_sequence
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.transfer.documents import spell
 
@@ -61,12 +62,12 @@ def _as_other_kind(value: object) -> object:
 
 
 def _is_in(value: object, items: Any) -> bool:
+    if isinstance(items, str):
+        return operator.contains(as_sequence(items), value)
     if isinstance(items, Iterator):
         items = list(items)
     if value in items:
         return True
-    if isinstance(items, str):
-        return False
     # Items of several kinds, such as [1, "1"], can be meant. They are a mistake only
     # if the missing conversion changes the result. A range is slow to search for text.
     other = None if isinstance(items, range) else _as_other_kind(value)

@@ -1,0 +1,71 @@
+"""
+Rejects the text of a JSON list where a template reads a sequence.
+
+``kvctl apply`` stores a list as such text, and Python would take it for a list of
+characters. A template that means the characters says so with the filter ``string``.
+"""
+
+import json
+from collections.abc import Callable
+from functools import wraps
+from typing import Any, Final
+
+from kvd.cli.kvctl.errors import CommandError
+
+FILTER_NAMES: Final = frozenset(
+    "batch count first groupby join last length list map max min reject rejectattr "  # noqa: SIM905
+    "reverse select selectattr slice sort sum unique".split()
+)
+"""The filters that read a sequence."""
+_IS_TEXT: Final = (
+    "the value is text, not a list; add | from_json, or | string for its characters"
+)
+
+
+class _Characters(str):
+    """Text that is meant as text, although it spells a list."""
+
+    __slots__ = ()
+
+
+def as_sequence[T](value: T) -> T:
+    """Return a value, unless it is the text of a list."""
+    if _spells_a_list(value):
+        raise CommandError(_IS_TEXT)
+    return value
+
+
+def on_sequences(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a filter or method whose first argument is a sequence."""
+    own = int(hasattr(function, "jinja_pass_arg"))
+
+    @wraps(function)
+    def call(*args: object, **options: object) -> object:
+        if len(args) > own:
+            as_sequence(args[own])
+        return function(*args, **options)
+
+    return call
+
+
+def as_characters(string: Callable[[object], str]) -> Callable[[object], str]:
+    """Wrap the filter ``string``, so that its result is never taken for a list."""
+
+    @wraps(string)
+    def call(value: object) -> str:
+        result = string(value)
+        return _Characters(result) if _spells_a_list(result) else result
+
+    return call
+
+
+def _spells_a_list(value: object) -> bool:
+    if not isinstance(value, str) or isinstance(value, _Characters):
+        return False
+    if not value.lstrip().startswith("["):
+        return False
+    try:
+        json.loads(value)
+    except ValueError, RecursionError:
+        return False
+    return True
