@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from kvd.client import NoResponse
+from kvd.client import NoResponse, Unacknowledged
 from kvd.client.sync import Client
 from tests.integration.conftest import COMMAND_SECONDS
 from tests.support.polling import until
@@ -36,6 +36,14 @@ def twins(tmp_path):
         kill_all(servers)
 
 
+def put_on_a_new_connection(client):
+    """Put a key, again if the client had not yet seen its idle connection close."""
+    try:
+        client.put("k", "1")
+    except Unacknowledged:
+        client.put("k", "1")
+
+
 def test_clients_do_not_move_to_a_twin(twins):
     own, twin = twins
     twin.fetch("/v2/keys/k", "PUT", "value=of-the-twin")
@@ -48,7 +56,7 @@ def test_clients_do_not_move_to_a_twin(twins):
             until(lambda: json.loads(own.fetch("/v2/stats/store")[2])["watchers"])
             own.kill()
             with pytest.raises(NoResponse, match="another cluster listens"):
-                client.put("k", "1")
+                put_on_a_new_connection(client)
             output, _ = watch.communicate(timeout=COMMAND_SECONDS)
         finally:
             watch.kill()
