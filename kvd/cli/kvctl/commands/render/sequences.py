@@ -35,6 +35,13 @@ def as_sequence[T](value: T) -> T:
     return value
 
 
+def add(left: Any, right: object) -> object:  # noqa: ANN401 -- any value of a template
+    """Implement ``+``, which would turn the texts of two lists into text of no list."""
+    if _spells_a_list(left) and _spells_a_list(right):
+        raise CommandError(_IS_TEXT)
+    return left + right
+
+
 def on_sequences(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a filter or method whose first argument is a sequence."""
     own = int(hasattr(function, "jinja_pass_arg"))
