@@ -25,7 +25,8 @@ ln -sf "../python/bin/$interpreter" "$opt/bin/$interpreter"
 "$python" -m pip --python "$opt/bin/python" install -qq --no-compile -c "$root/pins" "${wheel}[s3]"
 "$opt/bin/python" -c "import twisted.plugin as p, twisted.plugins; p.getCache(twisted.plugins)"
 rm "$root/pins" "$opt"/bin/[Aa]ctivate*
-"$opt/bin/python" -m compileall -q --invalidation-mode unchecked-hash -s "$root" "$opt"/{,python/}lib
+# -f also replaces bytecode that is checked by its source's time, which dpkg-deb changes.
+"$opt/bin/python" -m compileall -q -f --invalidation-mode unchecked-hash -s "$root" "$opt"/{,python/}lib
 
 declare -A about=(
 	[kvd]="distributed, etcd-compatible key-value store"
