@@ -78,7 +78,8 @@ EVERYTHING = ("*",)
 COMMON = (
     *EVERYTHING,
     *("!*.rst", "!docs/*", "!deploy/*", "!.github/*", "!bench/*"),
-    *("!tools/*checks.py", "!tools/release.sh", "!tests/*/test_*.py"),
+    *("!tools/*checks.py", "!tools/release.sh", "!tools/debian.sh"),
+    "!tests/*/test_*.py",
     *("!tests/browser/*", "!tests/fuzzer/*", "!tests/installation/*"),
     *("!tests/integration/*", "!tests/long/*", "!tests/project/*"),
     "!tests/simulator/*",
