@@ -6,6 +6,7 @@ characters. A template that means the characters says so with the filter ``strin
 """
 
 import json
+import re
 from collections.abc import Callable
 from functools import wraps
 from typing import Any, Final
@@ -20,6 +21,7 @@ FILTER_NAMES: Final = frozenset(
 _IS_TEXT: Final = (
     "the value is text, not a list; add | from_json, or | string for its characters"
 )
+_BETWEEN_LISTS: Final = re.compile(r"\][\s,;]*+\[")
 
 
 class _Characters(str):
@@ -67,12 +69,14 @@ def as_characters(string: Callable[[object], str]) -> Callable[[object], str]:
 
 
 def _spells_a_list(value: object) -> bool:
+    """Return whether this is the text of a list, or of several that were joined."""
     if not isinstance(value, str) or isinstance(value, _Characters):
         return False
-    if not value.lstrip().startswith("["):
+    if not (value.lstrip().startswith("[") and value.rstrip().endswith("]")):
         return False
     try:
-        json.loads(value)
+        # The replacement also keeps a JSON string valid.
+        json.loads(f"[{_BETWEEN_LISTS.sub('],[', value)}]")
     except ValueError, RecursionError:
         return False
     return True
