@@ -24,7 +24,7 @@ _IS_TEXT: Final = (
 _BETWEEN_LISTS: Final = re.compile(r"\][\s,;]*+\[")
 
 
-class _Characters(str):
+class Characters(str):
     """Text that is meant as text, although it spells a list."""
 
     __slots__ = ()
@@ -63,14 +63,14 @@ def as_characters(string: Callable[[object], str]) -> Callable[[object], str]:
     @wraps(string)
     def call(value: object) -> str:
         result = string(value)
-        return _Characters(result) if _spells_a_list(result) else result
+        return Characters(result) if _spells_a_list(result) else result
 
     return call
 
 
 def _spells_a_list(value: object) -> bool:
     """Return whether this is the text of a list, or of several that were joined."""
-    if not isinstance(value, str) or isinstance(value, _Characters):
+    if not isinstance(value, str) or isinstance(value, Characters):
         return False
     if not (value.lstrip().startswith("[") and value.rstrip().endswith("]")):
         return False
