@@ -21,7 +21,8 @@ FILTER_NAMES: Final = frozenset(
 _IS_TEXT: Final = (
     "the value is text, not a list; add | from_json, or | string for its characters"
 )
-_BETWEEN_LISTS: Final = re.compile(r"\][\s,;]*+\[")
+_SEPARATORS: Final = " \t\r\n,;|"
+_BETWEEN_LISTS: Final = re.compile(rf"\][{_SEPARATORS}]*+\[")
 
 
 class Characters(str):
@@ -32,7 +33,7 @@ class Characters(str):
 
 def as_sequence[T](value: T) -> T:
     """Return a value, unless it is the text of a list."""
-    if _spells_a_list(value):
+    if _spells_lists(value):
         raise CommandError(_IS_TEXT)
     return value
 
@@ -63,20 +64,29 @@ def as_characters(string: Callable[[object], str]) -> Callable[[object], str]:
     @wraps(string)
     def call(value: object) -> str:
         result = string(value)
-        return Characters(result) if _spells_a_list(result) else result
+        return Characters(result) if _spells_lists(result) else result
 
     return call
 
 
-def _spells_a_list(value: object) -> bool:
+def _spells_lists(value: object) -> bool:
     """Return whether this is the text of a list, or of several that were joined."""
     if not isinstance(value, str) or isinstance(value, Characters):
         return False
-    if not (value.lstrip().startswith("[") and value.rstrip().endswith("]")):
+    lists = value.strip(_SEPARATORS)
+    if not (lists.startswith("[") and lists.endswith("]")):
+        return False
+    # The replacement also keeps a JSON string valid.
+    return _spells_a_list(f"[{_BETWEEN_LISTS.sub('],[', lists)}]")
+
+
+def _spells_a_list(value: object) -> bool:
+    if not isinstance(value, str) or isinstance(value, Characters):
+        return False
+    if not value.lstrip().startswith("["):
         return False
     try:
-        # The replacement also keeps a JSON string valid.
-        json.loads(f"[{_BETWEEN_LISTS.sub('],[', value)}]")
+        json.loads(value)
     except ValueError, RecursionError:
         return False
     return True
