@@ -38,6 +38,13 @@ def as_sequence[T](value: T) -> T:
     return value
 
 
+def as_sliced[T](value: T) -> T:
+    """Like :func:`as_sequence`, but joined lists may have a separator cut off."""
+    if _spells_a_list(value):
+        raise CommandError(_IS_TEXT)
+    return value
+
+
 def add(left: Any, right: object) -> object:  # noqa: ANN401 -- any value of a template
     """Implement ``+``, which would turn the texts of two lists into text of no list."""
     if _spells_a_list(left) and _spells_a_list(right):
