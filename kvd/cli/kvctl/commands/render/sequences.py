@@ -38,10 +38,25 @@ def as_sequence[T](value: T) -> T:
     return value
 
 
-def as_sliced[T](value: T) -> T:
+class _JoinedLists:
+    """Text from whose ends a slice may cut separators, but nothing else."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+
+    def __getitem__(self, part: slice) -> str:
+        result = self._text[part]
+        if result.strip(_SEPARATORS) != self._text.strip(_SEPARATORS):
+            raise CommandError(_IS_TEXT)
+        return result
+
+
+def as_sliced(value: object) -> object:
     """Like :func:`as_sequence`, but joined lists may have a separator cut off."""
     if _spells_a_list(value):
         raise CommandError(_IS_TEXT)
+    if isinstance(value, str) and _spells_lists(value):
+        return _JoinedLists(value)
     return value
 
 
