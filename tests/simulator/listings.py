@@ -60,7 +60,7 @@ def _listing(
     )
     changes: list[ListedChange] = []
     while request.max_revision:
-        page = run_to_completion(store.reader.list_changes(request))
+        page = run_to_completion(store.reader.list_changes(request, 0))
         changes += page.changes
         request.max_revision, request.skip = page.next_revision, page.next_skip
     return changes

@@ -29,6 +29,11 @@ SMALL_SIZES: dict[str, dict[str, tuple[int, ...]]] = {
     "replica.node.loop.log_compaction": {"COMPACTED_BYTES_MAX": (1024,)},
     "replica.storage.segments": {"_WINDOW_BYTES": (64, 1024)},
     "replica.storage.wal_index": {"EXTENT_BYTES": (512,), "EXTENT_ENTRIES": (1, 4)},
+    "store.mvcc.change_list": {
+        "_STEP_COST": (1, 20),
+        "_LOOKUP_COST": (0,),
+        "_LOOKUP_BATCH_KEYS": (1, 3),
+    },
     "store.mvcc.change_log": {
         "_PART_MAX": (2, 5),
         "_EMPTY_SLOTS_MAX": (0, 3),

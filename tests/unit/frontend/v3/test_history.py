@@ -4,7 +4,7 @@ import pytest
 
 from kvd.frontend.v3.calls import CHUNK_BYTES, SHARED_BYTES, Caller, join_chunks
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
-from kvd.frontend.v3.history import NEGATIVE_COUNT, HistoryService
+from kvd.frontend.v3.history import FOREIGN_CURSOR, NEGATIVE_LIMIT, HistoryService
 from kvd.frontend.v3.pinned_reads import CHECK_SECONDS
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.change_list import LISTED_CHANGE_BYTES, PAGE_CHANGES_MAX
@@ -86,15 +86,15 @@ def test_response_has_the_cursor_and_the_compacted_revision(harness):
         txn={"success": [{"request_put": {"key": it}} for it in (b"b", b"c")]}
     )
     page = harness.list(**ALL_KEYS, limit=1)
-    assert (page.compact_revision, page.next_revision, page.next_skip) == (2, 3, 1)
+    assert (page.compact_revision, page.next_revision, page.next_skip) == (2, 3, -1)
 
 
 @pytest.mark.parametrize(
     ("fields", "rejection"),
     [
         ({}, rpc_errors.EMPTY_KEY),
-        ({"key": b"a", "limit": -1}, NEGATIVE_COUNT),
-        ({"key": b"a", "skip": -1}, NEGATIVE_COUNT),
+        ({"key": b"a", "limit": -1}, NEGATIVE_LIMIT),
+        ({"key": b"a", "skip": 1}, FOREIGN_CURSOR),
         ({"key": b"a", "max_revision": 2}, rpc_errors.FUTURE_REV),
     ],
 )
@@ -102,11 +102,26 @@ def test_invalid_request_is_rejected(harness, fields, rejection):
     assert harness.list(**fields) == rejection
 
 
+def test_stamp_that_is_ahead_of_the_members_clock_is_not_trusted(harness):
+    now_ms = harness.context.wall_time_ns() // 10**6
+    body = pb.Request(put={"key": b"a"}).SerializeToString()
+    harness.v3.apply(index=1, time_ns=(now_ms + 600_000) * 10**6, body=body)
+    assert harness.list(key=b"a", until_ms=now_ms) == rpc_errors.unclear_time(1, 2)
+
+
+def test_revision_without_a_stamp_is_current_at_the_time_of_the_call(harness):
+    harness.v3.set_feature_level(9)
+    harness.put(b"a")
+    now_ms = harness.context.wall_time_ns() // 10**6
+    assert harness.list(key=b"a", until_ms=now_ms).max_revision == 2
+    assert harness.list(key=b"a", until_ms=now_ms - 1) == rpc_errors.UNKNOWN_TIME
+
+
 def test_error_of_a_rejected_listing_pins_no_history(harness):
     request = pb.ListChangesRequest(key=b"a", max_revision=99)
     # A Failure keeps its traceback in a cycle, until Python's next collection.
     with pytest.raises(RequestRejected) as rejected:
-        next(harness.v3.reader.list_changes(request))
+        next(harness.v3.reader.list_changes(request, NOW_MS))
     assert not harness.v3.reader.store.is_pinned
     assert rejected.tb is not None
 

@@ -16,12 +16,14 @@ class Stamped(Guarded):
     A v3 state machine that stamps its revisions, unless its level is too low.
 
     :ivar time_ms: the time of the next entries.
+    :ivar now_ms: the clock of the member that serves a listing.
     """
 
     def __init__(self, level=STAMPS):
         super().__init__()
         self.v3.set_feature_level(level)
         self.time_ms = 1
+        self.now_ms = 10**15
 
     @property
     def stamps(self):
@@ -56,7 +58,7 @@ class Stamped(Guarded):
 
     def page_steps(self, limit=1000, **fields):
         request = pb.ListChangesRequest(limit=limit, **fields)
-        return self.v3.reader.list_changes(request)
+        return self.v3.reader.list_changes(request, self.now_ms)
 
     def page(self, **fields):
         return finished(self.page_steps(**fields))

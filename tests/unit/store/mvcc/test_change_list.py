@@ -10,17 +10,18 @@ from kvd.store.mvcc.change_list import (
     LISTED_CHANGE_BYTES,
     PAGE_BYTES,
     PAGE_CHANGES_MAX,
-    PAGE_EXAMINED_MAX,
     ListedChange,
 )
 from kvd.store.mvcc.records import encode_deletion
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.mvcc.stamps import STEP_STAMPS, WRITE, Stamp
+from tests.support.internal_sizes import with_drawn_sizes
 
 from .conftest import Model, finished
 from .stamps_helpers import ALL_KEYS, Stamped, identify
 
 KEYS = [b"/%d/%d" % (directory, name) for directory in range(3) for name in range(4)]
+QUIET = {"key": b"q", "range_end": b"r"}
 
 
 @pytest.fixture
@@ -156,7 +157,7 @@ def test_listing_ends_although_writes_continue(member):
     assert identify(listed) == [(4, b"a"), (3, b"a"), (2, b"a")]
 
 
-@pytest.mark.parametrize("skip", [1, 2**63 - 1])
+@pytest.mark.parametrize("skip", [-1, -(2**63)])
 @pytest.mark.parametrize("keys", [[b"b"], [b"0", b"1"]])
 def test_skip_applies_only_to_the_newest_revision(member, keys, skip):
     member.put(b"a")
@@ -172,7 +173,7 @@ def test_page_has_at_most_1000_changes_and_can_end_inside_a_revision(member):
     keys = [b"%d" % number for number in range(PAGE_CHANGES_MAX + 5)]
     member.put_all(keys)
     first, second = member.pages(**ALL_KEYS, limit=10**6)
-    assert (first.next_revision, first.next_skip) == (2, PAGE_CHANGES_MAX)
+    assert (first.next_revision, first.next_skip) == (2, -PAGE_CHANGES_MAX)
     assert identify(first.changes + second.changes) == [(2, key) for key in keys]
 
 
@@ -187,30 +188,86 @@ def test_page_ends_with_the_change_that_fills_it(member, keys, options, sizes):
     assert [len(page.changes) for page in member.pages(**keys, **options)] == sizes
 
 
-def test_page_of_a_quiet_interval_ends_after_examining_100000_changes(member):
+def count_steps(member, **fields):
+    return len(list(member.page_steps(**fields)))
+
+
+def test_quiet_interval_is_listed_in_one_page_without_reading_other_changes(member):
     member.put(b"quiet")
-    count = PAGE_EXAMINED_MAX // 2 + 10
-    member.put_all([b"%d" % number for number in range(count)])
-    member.delete(b"0", b"a")
-    first, second = member.pages(key=b"q", range_end=b"r")
-    assert (first.changes, first.next_revision, first.next_skip) == ([], 3, count - 20)
-    assert identify(second.changes) == [(2, b"quiet")]
-    for skip in (32_767, 32_768, 40_000):  # around the end of a ChangeMap's first part
-        page = member.page(**ALL_KEYS, max_revision=3, skip=skip, limit=2)
-        assert identify(page.changes) == [(3, b"%d" % skip), (3, b"%d" % (skip + 1))]
+    member.delete(b"quiet")
+    for _ in range(50):
+        member.put_all([b"%d" % number for number in range(100)])
+    (page,) = member.pages(**QUIET)
+    assert identify(page.changes) == [(3, b"quiet"), (2, b"quiet")]
+    assert count_steps(member, **QUIET) == 0
+
+
+def test_busy_interval_is_listed_without_looking_up_its_keys(member):
+    member.put_all([b"q%d" % number for number in range(2000)])
+    for key in (b"q1", b"other", b"q2", b"other", b"q3"):
+        member.put(key)
+    assert count_steps(member, **QUIET, limit=2) == 0
+
+
+def test_next_page_of_a_large_revision_starts_where_the_last_one_ended(member):
+    member.put_all([b"%d" % number for number in range(5000)] + [b"q1", b"q2"])
+    first = member.page(**QUIET, limit=1)
+    cursor = {"max_revision": first.next_revision, "skip": first.next_skip}
+    assert count_steps(member, **QUIET, **cursor) == 0
+    assert count_steps(member.restored(), **QUIET, **cursor) == 4
+    for it in (member, member.restored()):
+        assert identify(it.page(**QUIET, **cursor).changes) == [(2, b"q2")]
+
+
+@pytest.mark.parametrize("seed", range(12))
+@with_drawn_sizes
+def test_pages_and_cursors_do_not_depend_on_keys_outside_the_interval(seed):
+    rng, members = random.Random(seed), (Stamped(), Stamped())
+    expected = []
+    for revision in range(2, 120):
+        own = rng.sample([b"q%d" % it for it in range(9)], rng.choice([0, 0, 0, 1, 4]))
+        expected[:0] = [(revision, key) for key in own]
+        for member in members:
+            keys = own.copy()
+            for number in range(rng.choice([1, 30]) if not own else rng.randrange(4)):
+                key = rng.choice([b"a%d", b"z%d"]) % number
+                keys.insert(rng.randint(0, len(keys)), key)
+            member.put_all(keys)
+    for limit in (1, 3, 20):
+        one, other = ([*it.pages(**QUIET, limit=limit)] for it in members)
+        assert [*map(contents, one)] == [*map(contents, other)]
+        assert identify([it for page in one for it in page.changes]) == expected
+
+
+def test_key_that_is_deleted_during_the_lookups_is_still_listed(member):
+    member.put(b"qz")
+    member.put_all([b"q%d" % number for number in range(600)])
+    member.put_all([b"%d" % number for number in range(3000)])
+    steps = member.page_steps(**QUIET)
+    for _ in range(4):
+        next(steps)
+    member.delete(b"qz")
+    assert identify(finished(steps).changes)[600:] == [(2, b"qz")]
 
 
 @pytest.mark.parametrize("keys_per_revision", [1, 2500])
 def test_step_examines_a_bounded_number_of_changes(member, keys_per_revision):
+    member.put_all([b"q%d" % number for number in range(1000)])
     for _ in range(2500 // keys_per_revision):
         member.put_all([b"%d" % number for number in range(keys_per_revision)])
-    assert len(list(member.page_steps(key=b"q", range_end=b"r"))) == 2
+    assert count_steps(member, **QUIET, min_revision=3) == 2
+
+
+def test_step_looks_up_a_bounded_number_of_keys(member):
+    member.put_all([b"q%d" % number for number in range(1024)])
+    member.put(b"other")
+    member.put_all([b"%d" % number for number in range(5 * 1024)])
+    assert count_steps(member, **QUIET, min_revision=3) == 5 + 4
 
 
 def test_long_keys_make_the_steps_shorter(member):
-    for _ in range(10):
-        member.put(bytes(1 << 20))
-    assert len(list(member.page_steps(key=b"q", range_end=b"r"))) == 10
+    member.put_all([bytes([number]) * (1 << 20) for number in range(10)])
+    assert count_steps(member, **QUIET) == 10
 
 
 @pytest.mark.parametrize("keys", [{"key": b"a"}, ALL_KEYS])
