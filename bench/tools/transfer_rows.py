@@ -5,16 +5,16 @@ import json
 from itertools import islice
 
 from bench.tools.clusters import PREFIX, Setup, run_cluster
-from bench.tools.shell import Run, Time
+from bench.tools.shell import Run, Time, output_of
 from bench.tools.trial import Row, Step, Trial, require_equal
-from tests.support.servers import ADVERTISED_PEER_URL, call_v3
+from tests.support.servers import ADVERTISED_PEER_URL, Implementation, call_v3
 
 _TEMPLATE = f"""\
 {{% for key, value in items("{PREFIX}") %}}{{{{ value }}}}
 {{% endfor %}}"""
 # This one also measures the checks on conditions and on the operands of filters.
 _FILTERED_TEMPLATE = f"""\
-{{% for key, value in items("{PREFIX}") if value %}}\
+{{% for key, value in items("{PREFIX}") if value != "" %}}\
 {{{{ (value ~ "") | trim | tojson | from_json | b64encode | b64decode }}}}
 {{% endfor %}}"""
 
@@ -71,6 +71,31 @@ def _write_filtered_template(trial: Trial) -> None:
 def _check_rendered(trial: Trial) -> None:
     values = [value for _, value in sorted(trial.keys.items())]
     require_equal("output", (trial.directory / "output").read_text().split(), values)
+
+
+def _check_variables(trial: Trial) -> None:
+    lines = output_of(trial).read_text().splitlines()
+    values = [it.partition("=")[2] for it in lines if it.startswith("BENCH_")]
+    require_equal("the variables", sorted(values), sorted(_settings(trial).values()))
+
+
+def _check_values(trial: Trial) -> None:
+    values = output_of(trial).read_text().split()[1::2]
+    require_equal("the values", sorted(values), sorted(_settings(trial).values()))
+
+
+def _settings(trial: Trial) -> dict[str, str]:
+    values = enumerate(islice(trial.keys.values(), trial.items))
+    return {f"/{trial.fields['name']}/name{number}": it for number, it in values}
+
+
+def _exec_steps(line: str, check: Step) -> list[Step]:
+    return [
+        lambda trial: trial.cluster.load_v3(_settings(trial)),
+        Time(line, repeats=5),
+        check,
+        Run("etcdctl del --prefix /{name}/", "^{items}$"),
+    ]
 
 
 _SAVE, _SAVE_ETCD = "kvctl backup save backup", "etcdctl snapshot save backup"
@@ -172,6 +197,17 @@ ROWS = [
             _check_rendered,
         ],
         setup=Setup.SOURCE,
+    ),
+    Row(
+        "kvctl exec",
+        _exec_steps(
+            "kvctl exec --prefix /{name}/ --env-prefix BENCH_ -- env", _check_variables
+        ),
+        _exec_steps("kvctl get --prefix /{name}/", _check_values),
+        "kvctl get --prefix",
+        Setup.SOURCE,
+        items=1000,
+        peer_server=Implementation.KVD,
     ),
     Row(
         "kvctl apply",
