@@ -1,33 +1,22 @@
 """
-Reads the prefixes of ``render`` and ``exec`` at one revision, and notices changes.
+Reads the prefixes of ``render`` at one revision, and notices changes.
 
 The watches only say when to read again. A copy that they kept up to date could mix the
 revisions of two prefixes, and could miss a restore.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
 
-from kvd.cli.kvctl.apis.other_api import has_v2_keys
+from kvd.cli.kvctl.apis import prefixes
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.errors import (
-    V3_BAD_ARGUMENTS,
-    ClusterError,
-    CommandError,
-    command_error,
-)
+from kvd.cli.kvctl.errors import ClusterError, CommandError, command_error
 from kvd.cli.kvctl.transfer.clients import ClusterClients
-from kvd.cli.kvctl.transfer.file_transfer import (
-    ClusterEnd,
-    connect_end,
-    with_final_slash,
-)
+from kvd.cli.kvctl.transfer.file_transfer import ClusterEnd, connect_end
 from kvd.client import ClientError, Closed, NoResponse, RequestRejected
 from kvd.client.v3 import Get, prefix
-
-KEYS_MAX: Final = 10_000
 
 
 class Snapshot(NamedTuple):
@@ -39,14 +28,6 @@ class Snapshot(NamedTuple):
 
 class RejectedAtStart(CommandError):
     """The flags, the login or the permissions are wrong, so a retry would not help."""
-
-
-def read_prefix_flags(context: Context) -> list[str]:
-    """Return the prefixes in order. One that is repeated counts where it is last."""
-    given = [with_final_slash(it) for it in context.repeated_flag("prefix")]
-    if not given:
-        raise CommandError("name the keys to read with --prefix", V3_BAD_ARGUMENTS)
-    return [*dict.fromkeys(reversed(given))][::-1]
 
 
 class Reader:
@@ -77,7 +58,7 @@ class Reader:
 
         :raises CommandError: if they cannot be read.
         """
-        end = self._end = self._end or self._connect()
+        end = self._connected()
         try:
             return end.run(self._read(end.clients))
         except CommandError as error:
@@ -91,12 +72,12 @@ class Reader:
 
     def empty_prefix_error(self, prefix: str, advice: str = "") -> CommandError:
         """Return the error for a prefix that has no v3 keys."""
-        if self._end and has_v2_keys(self._context, self._end.cluster, prefix):
-            return CommandError(
-                f"{prefix} has only v2 keys, and {self._context.path[-1]} reads v3 "
-                "keys; kvctl move --v2-to-v3 converts them"
-            )
-        return CommandError(f"{prefix} has no keys; --allow-empty accepts that{advice}")
+        cluster = self._connected().cluster
+        return prefixes.empty_prefix_error(self._context, cluster, prefix, advice)
+
+    def _connected(self) -> ClusterEnd:
+        self._end = self._end or self._connect()
+        return self._end
 
     def _connect(self) -> ClusterEnd:
         try:
@@ -109,7 +90,8 @@ class Reader:
         return end
 
     async def _read(self, clients: ClusterClients) -> Snapshot:
-        reads = [Get(prefix(name), limit=KEYS_MAX + 1) for name in self._prefixes]
+        limit = prefixes.KEYS_MAX + 1
+        reads = [Get(prefix(name), limit=limit) for name in self._prefixes]
         done = await clients.send(clients.v3.txn, then=reads)
         self._has_read = True
         for name in self._prefixes:
@@ -118,8 +100,7 @@ class Reader:
                 following = self._follow(clients, name, done.revision, self._on_change)
                 Deferred.fromCoroutine(following)
         values = {kv.key: kv.value for listing in done.results for kv in listing}
-        if len(values) > KEYS_MAX:
-            raise CommandError(f"the prefixes have more than {KEYS_MAX} keys")
+        prefixes.check_key_count(len(values))
         return Snapshot(done.revision, values)
 
     async def _follow(
