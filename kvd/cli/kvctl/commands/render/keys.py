@@ -1,14 +1,12 @@
 """The functions with which a template reads the keys of one revision."""
 
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from itertools import takewhile
+from functools import cache
 from typing import Final
 
-import attrs
-
-from kvd.base.key_tree import EMPTY_OBJECT, Node, key_tree, unescape
+from kvd.base.key_tree import ESCAPED_SLASH, Node, is_placeholder, key_tree, unescape
 from kvd.base.stored_text import stored_text
 from kvd.base.utf8 import to_bytes, to_text
 from kvd.cli.kvctl.commands.render.spelling import text
@@ -52,9 +50,13 @@ class Keys:
 
     :param prefixes: the prefixes that were read.
     :param allows_empty: True to accept a prefix without keys.
-    :ivar unreadable: the keys that :meth:`instances` has skipped.
-    :ivar services: the keys of the instances under each prefix that it was called with.
-    :ivar skipped: the keys of instances that it must leave out.
+    :param is_empty_object: looks for the placeholder of a prefix without keys. That
+        key lies outside the prefix, so it was not read with the others.
+    :ivar omitted: why a key is not in the result of a function, by the key.
+    :ivar services: the keys of the instances under each prefix that :meth:`instances`
+        was called with.
+    :ivar optional: those of the services that the template accepts without instances.
+    :ivar skipped: the keys of instances that :meth:`instances` must leave out.
     """
 
     def __init__(
@@ -63,18 +65,20 @@ class Keys:
         prefixes: Sequence[str],
         *,
         allows_empty: bool,
+        is_empty_object: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._values = values
         self._sorted = sorted(values)
-        # A template names a key by the document's path, as items prints it.
-        self._escaped = {
-            unescape(to_text(key)): it for key, it in values.items() if b"%2F" in key
-        }
         self._prefixes = tuple(prefixes)
         self._allows_empty = allows_empty
-        self._empty = [it for it in prefixes if not (allows_empty or self._under(it))]
-        self.unreadable: set[str] = set()
+        self._is_empty_object = cache(is_empty_object)
+        self._without_keys = [it for it in prefixes if not self._under(it)]
+        self._spellings = _spellings(map(to_text, filter(_is_escaped, values)))
+        # A search for bad instances renders the same keys many times.
+        self._instances: dict[str, dict[str, object]] = {}
+        self.omitted: dict[str, str] = {}
         self.services: dict[str, list[str]] = {}
+        self.optional: set[str] = set()
         self.skipped: AbstractSet[str] = frozenset()
 
     def names(self) -> Iterable[str]:
@@ -83,29 +87,34 @@ class Keys:
 
     def reject_empty_prefixes(self) -> None:
         """:raises EmptyPrefix: if one has no keys, and was not read as a service."""
-        for prefix in self._empty:
+        for prefix in self._without_keys:
             if not any(it.startswith(prefix) for it in self.services):
-                raise EmptyPrefix(prefix)
+                self._require_keys(prefix)
 
     def value(self, key: str, default: object = _REQUIRED) -> object:
         """Return a key's value, or the default if there is one."""
         self._require_keys(key := self._require_read(text(key)))
         # An invalid default must not go unnoticed while the key exists.
-        missing = (
-            Missing(key, exc=lambda _: BadKey("the key {} does not exist", key))  # type: ignore[arg-type]
-            if default is _REQUIRED
-            else as_stored(default)
-        )
-        stored = self._values.get(to_bytes(key), self._escaped.get(key))
-        return missing if stored is None else Text(stored_text(stored), key)
+        fallback = default if default is _REQUIRED else as_stored(default)
+        if (stored := self._find(key)) is not None:
+            return Text(stored_text(stored), key)
+        if fallback is _REQUIRED:
+            error = BadKey("the key {} does not exist", key)
+            return Missing(key, exc=lambda _: error)  # type: ignore[arg-type]
+        return fallback
 
     def items(self, prefix: str, default: object = _REQUIRED) -> object:
         """Return the sorted names, relative to the prefix, with their values."""
         prefix = self._directory(prefix)
         if (root := self._read_tree(prefix)) is None:
             return self._if_absent(prefix, default, [])
-        leaves = sorted(root.leaves(), key=lambda it: to_bytes(it[0]))
-        return [(name, _text(prefix, it)) for name, it in leaves if it.is_value]
+        pairs = []
+        for name, it in sorted(root.leaves(), key=lambda it: to_bytes(it[0])):
+            if it.is_value:
+                pairs.append((name, _text(prefix, it)))
+            else:
+                self.omitted[prefix + it.path[:-1]] = "is an empty object"
+        return pairs
 
     def tree(self, prefix: str, default: object = _REQUIRED) -> object:
         """Return the same values as nested objects."""
@@ -116,33 +125,54 @@ class Keys:
 
     def instances(self, prefix: str, default: object = _REQUIRED) -> object:
         """Return the instances of a service, as the registry recipe reads them."""
-        prefix, found = self._directory(prefix), {}
-        for key in map(to_text, self._under(prefix)):
-            if "/" not in (name := key.removeprefix(prefix)):
-                if DrainMarker.parse(value := self._values[to_bytes(key)]):
-                    continue
-                if instance := parse_instance(name, value):
-                    metadata = Fields(mark(dict(instance.metadata), key))
-                    found[key] = attrs.asdict(instance) | {"metadata": metadata}
-                else:
-                    self.unreadable.add(key)
-        if not (found or self._allows_empty or default is not _REQUIRED):
+        prefix = self._directory(prefix)
+        if (found := self._instances.get(prefix)) is None:
+            found = self._instances[prefix] = self._read_instances(prefix)
+        listed = [it for key, it in found.items() if key not in self.skipped]
+        if self._allows_empty or default is not _REQUIRED:
+            self.optional.add(prefix)
+        elif not listed:
             self._require_keys(prefix, _ADD_ELSE)
             form = "{} has no instances; --allow-empty accepts that"
             raise BadKey(form + _ADD_ELSE, prefix)
         self.services[prefix] = [*found]
-        listed = [it for key, it in found.items() if key not in self.skipped]
         return listed or ([] if default is _REQUIRED else default)
+
+    def _read_instances(self, prefix: str) -> dict[str, object]:
+        found: dict[str, object] = {}
+        for key in map(to_text, self._under(prefix)):
+            name, value = key.removeprefix(prefix), self._values[to_bytes(key)]
+            if "/" in name or DrainMarker.parse(value):
+                continue
+            if it := parse_instance(name, value):
+                metadata = Fields(mark(dict(it.metadata), key))
+                found[key] = {"id": it.id, "address": it.address, "metadata": metadata}
+            else:
+                self.omitted[key] = "is not an instance"
+        return found
+
+    def _find(self, key: str) -> bytes | None:
+        """Return the value of a key, which may be spelled as ``items`` prints it."""
+        stored = self._values.get(to_bytes(key))
+        if stored is None and (other := self._spellings.get(unescape(key))):
+            return self._values.get(to_bytes(other))
+        return stored
 
     def _read_tree(self, prefix: str) -> Node | None:
         """Return a directory, or None if it has neither keys nor a placeholder."""
         self._require_keys(prefix)
+        start = len(to_bytes(prefix))
         texts = {
-            to_text(key).removeprefix(prefix): stored_text(self._values[key])
+            to_text(key[start:]): stored_text(self._values[key])
             for key in self._under(prefix)
         }
-        own = stored_text(self._values.get(to_bytes(prefix[:-1]), b""))
-        return key_tree(texts) if texts or own == EMPTY_OBJECT else None
+        # Without --allow-empty, only a placeholder lets an empty --prefix get here.
+        exists = (
+            texts
+            or is_placeholder(self._find(prefix[:-1]) or b"")
+            or (prefix in self._without_keys and not self._allows_empty)
+        )
+        return key_tree(texts) if exists else None
 
     def _if_absent(self, prefix: str, default: object, empty: object) -> object:
         if default is not _REQUIRED:
@@ -151,8 +181,11 @@ class Keys:
             return empty
         raise BadKey("{} has no keys; pass a default, or --allow-empty", prefix)
 
-    def _directory(self, prefix: str) -> str:
-        return self._require_read(text(prefix).removesuffix("/") + "/")
+    def _directory(self, name: str) -> str:
+        """Return the prefix of a directory's keys, however its slashes are spelled."""
+        prefix = self._require_read(text(name).removesuffix("/") + "/")
+        other = self._spellings.get(unescape(prefix))
+        return other if other and not self._under(prefix) else prefix
 
     def _require_read(self, key: str) -> str:
         if not key.startswith(self._prefixes):
@@ -160,15 +193,31 @@ class Keys:
         return key
 
     def _require_keys(self, key: str, advice: str = "") -> None:
-        """A default is for one missing setting, and not for the loss of all."""
-        for prefix in filter(key.startswith, self._empty):
-            raise EmptyPrefix(prefix, advice)
+        """Fail within a prefix without keys. A default is not for the loss of all."""
+        for prefix in filter(key.startswith, self._without_keys):
+            if not (self._allows_empty or self._is_empty_object(prefix)):
+                raise EmptyPrefix(prefix, advice)
 
     def _under(self, prefix: str) -> list[bytes]:
-        start = to_bytes(prefix)
-        positions = range(bisect_left(self._sorted, start), len(self._sorted))
-        following = (self._sorted[position] for position in positions)
-        return list(takewhile(lambda key: key.startswith(start), following))
+        """Return the keys under a prefix, which ends with a slash."""
+        bounds = to_bytes(prefix), to_bytes(prefix[:-1] + "0")  # 0 follows the slash.
+        first, end = (bisect_left(self._sorted, it) for it in bounds)
+        return self._sorted[first:end]
+
+
+def _is_escaped(key: bytes) -> bool:
+    return ESCAPED_SLASH.encode() in key
+
+
+def _spellings(keys: Iterable[str]) -> dict[str, str]:
+    """Return keys and their directories' prefixes, by their paths in the document."""
+    found = {}
+    for key in keys:
+        path = key
+        while path and unescape(path) not in found:
+            found[unescape(path)] = path
+            path = path[: path.rfind("/", 0, -1) + 1]
+    return found
 
 
 def _text(prefix: str, node: Node) -> Text:

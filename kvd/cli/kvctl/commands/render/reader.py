@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
 
+from kvd.base.key_tree import is_placeholder
 from kvd.cli.kvctl.apis import prefixes
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import ClusterError, CommandError, command_error
@@ -69,6 +70,15 @@ class Reader:
             if is_final and not self._has_read:
                 raise RejectedAtStart(error.text, error.status, error.hint) from None
             raise
+
+    def is_empty_object(self, revision: int, name: str) -> bool:
+        """Return whether a prefix had a placeholder that this user may read."""
+        end = self._connected()
+        read = end.clients.send(end.clients.v3.range, name[:-1], revision=revision)
+        try:
+            return any(is_placeholder(kv.value) for kv in end.run(read))
+        except CommandError:
+            return False
 
     def empty_prefix_error(self, prefix: str, advice: str = "") -> CommandError:
         """Return the error for a prefix that has no v3 keys."""
