@@ -253,6 +253,14 @@ class Accounts:
         reason = f"{describe_v3_user(user.name)} needs {missing.description}"
         return rpc_errors.denial(reason, missing.key)
 
+    def may_read_all(self, principal: V3Identity, keys: list[bytes]) -> bool:
+        """Return whether a user's roles grant read permission for each of some keys."""
+        user = self.users.get(principal.user)
+        if user is None or not self.is_credential_valid(principal):
+            return False
+        readable = self.effective_permissions(user).read
+        return all(readable.contains_range((key, key)) for key in keys)
+
     def _may_revoke_lease(self, caller: User, lease: Lease | None) -> bool:
         """
         True if a user may revoke a lease, considering who owns the lease.

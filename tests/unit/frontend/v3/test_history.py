@@ -242,6 +242,41 @@ def test_range_beyond_the_grant_is_denied_and_audited(member, keys, fields):
     assert (line["what"], line["user"], line["key"]) == (PATH[1:], "ann", keys[0])
 
 
+def list_revision(member, revision, **fields):
+    bounds = {"min_revision": revision, "max_revision": revision}
+    return list_changes(member, "\0", "\0", **bounds | fields)
+
+
+def write(member, *keys):
+    puts = [{"request_put": put(key)} for key in keys]
+    return int(member.fetch("kv/txn", {"success": puts})["header"]["revision"])
+
+
+def test_user_may_list_a_whole_revision_that_they_wrote(member):
+    changes = list_revision(member, write(member, "/app/b", "/app/c"))["changes"]
+    assert [it["key"] for it in changes] == [base64("/app/b"), base64("/app/c")]
+
+
+def test_every_other_listing_beyond_the_grant_gets_the_same_denial(member):
+    readable, mixed = write(member, "/app/b"), write(member, "/app/b", "/secret")
+    member.become("root")
+    foreign = write(member, "/app/b")
+    member.become("ann")
+    responses = [
+        list_revision(member, mixed),
+        list_revision(member, foreign),
+        list_revision(member, foreign + 1),
+        list_revision(member, readable, min_revision=readable - 1),
+        list_revision(member, 0),
+    ]
+    member.become("root")
+    member.fetch("kv/compaction", {"revision": readable})
+    member.become("ann")
+    responses.append(list_revision(member, readable))
+    assert responses == [list_changes(member, "\0", "\0")] * 6
+    assert responses[0]["message"] == rpc_errors.PERMISSION_DENIED.text
+
+
 def test_inverted_range_lists_nothing(member):
     assert "changes" not in list_changes(member, "/app/a", "/")
 

@@ -8,13 +8,16 @@ import pytest
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.change_list import (
     LISTED_CHANGE_BYTES,
+    OWN_REVISION_KEYS_MAX,
     PAGE_BYTES,
     PAGE_CHANGES_MAX,
     ListedChange,
+    keys_of_own_revision,
 )
 from kvd.store.mvcc.records import encode_deletion
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.mvcc.stamps import STEP_STAMPS, WRITE, Stamp
+from kvd.store.protobuf import messages as pb
 from tests.support.internal_sizes import with_drawn_sizes
 
 from .conftest import Model, finished
@@ -164,6 +167,15 @@ def test_skip_applies_only_to_the_newest_revision(member, keys, skip):
     member.put_all(keys[::-1])
     listed = member.listing(key=b"1", range_end=b"c", skip=skip)
     assert identify(listed) == [(2, b"a")]
+
+
+@pytest.mark.parametrize(("excess", "expected"), [(0, OWN_REVISION_KEYS_MAX), (1, 0)])
+def test_own_revision_is_checked_only_up_to_a_limit(member, excess, expected):
+    member.enable()
+    member.put_all([b"%d" % it for it in range(OWN_REVISION_KEYS_MAX + excess)])
+    request = pb.ListChangesRequest(min_revision=2, max_revision=2)
+    store = member.v3.reader.store
+    assert len(keys_of_own_revision(store, request, "root")) == expected
 
 
 # -- Pages -----------------------------------------------------------------------------
