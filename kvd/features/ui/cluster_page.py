@@ -148,6 +148,7 @@ class ClusterPage:
             "time": overview.now,
             "index": self._member.v2.index,
             "revision": self._member.v3.revision,
+            "compact_revision": self._member.v3.compacted_revision,
             "members": len(overview.records),
             "healthy": len(healthy_members(overview.observations)),
             "peers": overview.peers_json(),
