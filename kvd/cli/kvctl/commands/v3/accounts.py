@@ -6,7 +6,12 @@ from contextlib import suppress
 from typing import Final
 
 from kvd.base.utf8 import to_text
-from kvd.cli.kvctl.apis.gateway import Message, connect_gateway, prefix_range_end
+from kvd.cli.kvctl.apis.gateway import (
+    Message,
+    connect_gateway,
+    find_pattern,
+    prefix_range_end,
+)
 from kvd.cli.kvctl.command import CommandHandler, Context
 from kvd.cli.kvctl.commands.v3.keys import (
     decode_base64_text,
@@ -131,6 +136,13 @@ def grant_permission(context: Context) -> None:
     role, kind, *keys = context.args
     permission = {"permType": kind.upper(), **key_range_fields(context, keys)}
     require_explicit_range(context, keys)
+    is_range = len(keys) > 1 or context.is_set("from-key")
+    # Scripts that were written for etcdctl cannot pass the flag.
+    is_meant = is_range or context.is_set("literal") or context.is_etcdctl
+    problem = find_pattern(keys[0], is_prefix=context.is_set("prefix"))
+    if problem and not is_meant:
+        advice = "grant a prefix, as in --prefix /app/, or pass --literal"
+        raise usage_error(f"{problem}; {advice}")
     message = {"name": role, "perm": permission}
     _send_auth_change(context, "role/grant", message, f"Role {role} updated")
 
