@@ -272,3 +272,33 @@ def test_unusable_client_name_is_rejected_before_anything_is_written(tmp_path, c
     with pytest.raises(ValueError, match="1 to 64 bytes without a slash"):
         generate(str(tmp_path / "new"), clients=["anna", client], now=NOW)
     assert not (tmp_path / "new").exists()
+
+
+def days_left(directory, name):
+    data = (directory / f"{name}.pem").read_bytes()
+    if name == "crl":
+        end = x509.load_pem_x509_crl(data).next_update_utc
+    else:
+        end = x509.load_pem_x509_certificate(data).not_valid_after_utc
+    return round((end - NOW) / timedelta(days=1))
+
+
+@pytest.mark.parametrize(
+    ("options", "member_days"),
+    [
+        ({"clients": ["temp"], "renew": True}, 100),
+        ({"clients": ["temp"]}, 100),
+        ({"clients": ["temp"], "hosts": ["new.example"]}, 100),
+        ({"revoked": ["anna"]}, 100),
+        ({"renew": True}, 7),
+    ],
+)
+def test_days_of_a_client_never_shorten_the_files_of_the_members(
+    tmp_path, options, member_days
+):
+    generate(str(tmp_path), clients=["anna"], days=100, now=NOW)
+    generate(str(tmp_path), days=7, now=NOW, **options)
+    found = {days_left(tmp_path, name) for name in ("server", "peer", "crl")}
+    assert found == {member_days}
+    if "clients" in options:
+        assert days_left(tmp_path, "client-temp") == 7
