@@ -259,6 +259,50 @@ def test_killed_kvctl_takes_a_check_outside_its_process_group_with_it(
     until(lambda: set(states(pids)) <= {"Z"})
 
 
+def test_unexpected_error_in_the_checks_stops_the_program_and_gives_1(member):
+    script = (
+        "import sys; from kvd.cli.kvctl import __main__, children; "
+        "children.finish_shell = None; sys.exit(__main__.main())"
+    )
+    words = ("--endpoints", member.url, *LONG_TIMEOUTS, "register", "/s/crash/1")
+    done = run(sys.executable, "-c", script, *words, *HEALTHY, "--", "sleep", "600")
+    assert (done.returncode, "unexpected error" in done.stderr) == (1, True), (
+        done.stderr
+    )
+
+
+def test_longest_ttl_works(register):
+    register(*HEALTHY, "--ttl", "9000000000").wait_until_registered()
+
+
+def test_stuck_reader_of_the_log_does_not_unlist_the_program(register, tmp_path):
+    os.mkfifo(tmp_path / "log")
+    with open(os.open(tmp_path / "log", os.O_RDONLY | os.O_NONBLOCK)):
+        check = "head -c 1000000 /dev/zero >&2 && echo $$ >>pids"
+        instance = register("a:80", "--check", check, "--drain", "0s")
+        recorded_pids(tmp_path, 6)
+        until(instance.is_listed)
+        instance.process.terminate()
+        assert (instance.finish(), instance.is_listed()) == ((0, ""), False)
+
+
+def test_errors_of_the_check_reach_the_log(register):
+    register("a:80", "--check", "echo no disk >&2; false").wait_for_log("no disk\n")
+
+
+def test_drain_and_return_are_announced(register):
+    def kvctl(command):
+        words = ("--endpoints", instance.url, *LONG_TIMEOUTS, command, instance.key)
+        assert run_kvctl(*words).status == 0
+
+    instance = register(*HEALTHY, "--ttl", "9")
+    instance.wait_until_registered()
+    kvctl("drain")
+    instance.wait_for_log(f"kvctl: {instance.key} is drained until kvctl undrain")
+    kvctl("undrain")
+    instance.wait_for_log(f"'maintenance'\nkvctl: registered {instance.key}")
+
+
 def test_key_of_a_killed_kvctl_expires(register):
     instance = register(*HEALTHY, "--ttl", "2")
     instance.wait_for_log("kvctl: registered")

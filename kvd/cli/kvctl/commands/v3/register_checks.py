@@ -7,6 +7,7 @@ from threading import Lock
 from typing import Final, Protocol
 
 from kvd.cli.kvctl import children
+from kvd.cli.kvctl.commands.v3.register_log import Log
 from kvd.cli.kvctl.errors import CommandError, error_text
 
 _FLAG: Final = "--check"
@@ -47,8 +48,9 @@ class ShellCheck:
     """Passes if a shell command succeeds within ``seconds``."""
 
     def __init__(
-        self, command: str, environ: Mapping[str, str], seconds: float
+        self, command: str, environ: Mapping[str, str], seconds: float, log: Log
     ) -> None:
+        self._log = log
         self._command = command
         self._environ = environ
         self._seconds = seconds
@@ -61,7 +63,7 @@ class ShellCheck:
             if self._is_closed:
                 raise CommandError("kvctl is stopping")
             shell = self._shell = children.start_tethered_shell(
-                _FLAG, self._command, self._environ
+                _FLAG, self._command, self._environ, self._log.pipe
             )
         try:
             children.finish_shell(_FLAG, shell, self._seconds)

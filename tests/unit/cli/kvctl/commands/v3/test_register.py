@@ -1,10 +1,13 @@
 """What ``kvctl register`` rejects before it starts a program."""
 
+import io
 import shlex
 
 import pytest
 
+from kvd.cli.kvctl import program
 from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.streams import Streams
 from tests.unit.cli.kvctl.conftest import run_kvctl
 
 KEY = "/services/web/w1"
@@ -37,6 +40,7 @@ def register(*words):
         (f"{KEY} a:80 --check ' '", "must be a shell command"),
         (f'{KEY} a:80 --check "curl \'a"', "fix its quoting"),
         (f"{KEY} a:80 --interval 0s", "longer than 0s"),
+        (f"{KEY} a:80 --ttl 99999999999", "at most 9000000000"),
         (f"{KEY} a:80 --drain=-1s", "must not be negative"),
         (f"{KEY} a:80 --metadata zone", "must be NAME=VALUE"),
         (f"{KEY} a:80 --metadata a=1 --metadata a=2", "give only one"),
@@ -68,11 +72,13 @@ def test_program_that_is_not_executable_gives_126(member, tmp_path):
     assert register(KEY, "a:80", "--", str(tmp_path)).status == 126
 
 
-def test_failure_of_dns_does_not_prevent_the_start(monkeypatch):
+def test_failure_of_dns_does_not_prevent_the_start(monkeypatch, tmp_path):
     def fail(*_):
         raise CommandError("cannot find the endpoints in DNS")
 
     monkeypatch.setattr("kvd.cli.kvctl.connection.srv.client_urls", fail)
     words = ("--discovery-srv", "example.com", "register", KEY, "a:80", *MISSING)
-    status, _, err = run_kvctl(*words)
+    with (tmp_path / "log").open("w") as log:
+        status = program.run(words, {}, Streams(io.BytesIO(), log, log))
+    err = (tmp_path / "log").read_text()
     assert (status, "not registered: cannot find" in err) == (127, True), err

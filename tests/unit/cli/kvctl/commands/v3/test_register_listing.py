@@ -23,7 +23,7 @@ class Host:
     def __init__(self, member, address):
         self.member, self.wire, self.lines = member, Wire(member), []
         instance = Instance("w1", address, {"zone": "a"})
-        self.entry = Entry("/services", "web", instance, TTL)
+        self.entry = Entry("/services", "web", instance, TTL, member.reactor.seconds())
         notices = RetryNotices(self.lines.append, "not registered")
         client = member.v3_client(http=self.wire)
         self.listing = Listing(client, self.entry, self.lines.append, notices)
@@ -105,6 +105,50 @@ def test_only_the_first_registration_takes_over_an_id(member, host, store):
     assert address(store) == "a:80"
 
 
+def test_older_process_whose_check_passes_later_leaves_the_id_to_the_newer(
+    member, host, store
+):
+    host.check("-")
+    newer = Host(member, "b:80")
+    newer.check("+")
+    host.check("++")
+    assert address(store) == "b:80"
+    assert "the ID is in use" in host.lines[-1]
+
+
+@pytest.mark.parametrize("is_older_first", [True, False])
+def test_newer_of_two_drained_processes_gets_the_id(
+    member, host, store, is_older_first
+):
+    store.put(KEY, '{"drained":"disk"}')
+    member.advance(1)
+    hosts = [host, Host(member, "b:80")]
+    for waiting in hosts if is_older_first else reversed(hosts):
+        waiting.check("+")
+    store.delete(KEY)
+    member.advance(TTL)
+    assert address(store) == "b:80"
+
+
+@pytest.mark.parametrize("checks", ["+" * 10, "---++"])
+def test_drained_instance_stays_out_and_announces_its_return(host, store, checks):
+    host.check("+")
+    store.put(KEY, '{"drained":"disk"}')
+    host.check(checks)
+    assert store.get(KEY).text == '{"drained":"disk"}'
+    host.lines.clear()
+    store.delete(KEY)
+    host.check("+")
+    assert (address(store), host.lines) == ("a:80", [f"kvctl: registered {KEY}"])
+
+
+def test_unexpected_error_of_a_registration_is_passed_on(host, monkeypatch):
+    monkeypatch.setattr(Instance, "encode", lambda *_: 1 / 0)
+    host.check("+")
+    with pytest.raises(ZeroDivisionError):
+        host.listing.raise_if_crashed()
+
+
 def test_replaced_instance_neither_drains_nor_removes_its_successor(
     member, host, store
 ):
@@ -127,6 +171,7 @@ def test_instance_returns_after_an_outage_that_outlasts_its_ttl(host, store):
     host.wire.outage = None
     host.check("+++")
     assert address(store) == "a:80"
+    assert host.lines == [f"kvctl: registered {KEY}"] * 2
 
 
 @pytest.mark.parametrize("before", ["", "+"])
@@ -176,7 +221,7 @@ def test_check_that_passes_after_a_stop_signal_does_not_register_again(
     host.check("+")
     context = SimpleNamespace(duration_flag=lambda _: 0)
     check = SimpleNamespace(run=pass_after_leaving, close=lambda: None)
-    monitor = register.Monitor(context, host.entry, check)
+    monitor = register.Monitor(context, host.entry, check, host.lines.append)
     monkeypatch.setattr(monitor, "_connect", lambda: host.listing)
     monkeypatch.setattr(register, "run_coroutine", member.result_of)
     monkeypatch.setattr(register, "reap_orphans", lambda _: None)
