@@ -11,9 +11,9 @@ pytestmark = pytest.mark.slow
 
 CONFIGURATION = "docs/tutorials/live-configuration.rst"
 CHAPTERS = (
-    "Apply settings from Git",
-    "Keep a file current",
-    "Promote a change through Git",
+    "Apply the settings",
+    "Give them to a program",
+    "Review a change",
     "Roll back",
 )
 DISCOVERY = "docs/tutorials/service-discovery.rst"
@@ -39,6 +39,7 @@ ACCOUNTS = (
             f"role grant-permission {name} readwrite {prefix} --prefix",
         )
     ),
+    "role grant-permission web readwrite /secrets/web/ --prefix",
     "auth enable",
 )
 
