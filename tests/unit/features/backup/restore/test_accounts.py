@@ -171,6 +171,19 @@ def test_chosen_accounts_are_restored_with_the_keys_of_the_target(live, target, 
     assert state.v3.count(EVERYTHING) == 3
 
 
+def test_restore_says_that_the_latest_accounts_disable_authentication(live, target):
+    change(live, pb.Request(auth_enable={}))
+    enabled = f"--to-time={RecoveryTarget('time_ns', live.now())}"
+    live.advance(0.1)
+    change(live, pb.Request(auth_disable={}), delete_user("ann"))
+    warning = "v3 authentication was disabled after the target"
+    status, output = kvd_restore(URL, enabled)
+    assert (status, warning in output) == (1, True)
+    status, output = kvd_restore(URL, enabled, "--accounts=latest")
+    assert (status, warning in output) == (0, True)
+    assert load_backup(Source(URL, target=target, accounts="latest")).notes == ()
+
+
 def test_latest_state_is_restored_and_verified_without_a_choice(live, target):
     change(live, delete_user("ann"))
     assert kvctl("verify", URL, "--offline")[0] == kvd_restore(URL)[0] == 0
