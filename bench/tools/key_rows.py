@@ -178,7 +178,7 @@ WRITES = [
         "kvctl history --prefix of a quiet prefix",
         [
             Run("kvctl put /{name}/quiet value"),
-            Time("kvctl history /{name}/ --prefix --since 1h", r"/quiet +value$"),
+            Time("kvctl history /{name}/ --prefix --since 1h", r"/quiet$"),
         ],
     ),
     Row(

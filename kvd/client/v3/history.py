@@ -60,11 +60,14 @@ class History:
     :ivar more: True if the limit may have cut off older changes.
     :ivar compacted: the revision of a compaction that may hide older changes, or 0 if
         none does.
+    :ivar widened: True if the members' clocks disagree about ``since``, so that older
+        changes may be listed too.
     """
 
     changes: tuple[PastChange, ...]
     more: bool
     compacted: int
+    widened: bool = False
 
     def __iter__(self) -> Iterator[PastChange]:
         return iter(self.changes)
@@ -117,7 +120,9 @@ async def read_history(
             problem.code,
         ) from None
     compacted = pages.compact_revision if pages.is_compacted else 0
-    return History(tuple(changes), bool(pages.next_revision), compacted)
+    return History(
+        tuple(changes), bool(pages.next_revision), compacted, pages.is_widened
+    )
 
 
 def _parse_page(

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from kvd.client import RequestRejected, sync
+from kvd.client.v3 import Delete
 from tests.conformance.programs import LONG_TIMEOUTS
 from tests.integration.conftest import require
 from tests.support.servers import (
@@ -122,6 +123,34 @@ def test_restricted_user_undoes_with_a_prefix(secured):
     assert "pass --prefix" in denied.err
     assert kvctl(secured, f"{undo} --prefix /app/", "007").status == 0
     assert kvctl(secured, "get /app/limit --raw", "007").out == "1"
+
+
+def test_restricted_user_undoes_their_own_revision_without_a_prefix(secured):
+    for line in [
+        "role add ends",
+        "role grant-permission ends readwrite /ends/a",
+        "role grant-permission ends readwrite /ends/z",
+        "user add ends:pw",
+        "user grant-role ends ends",
+        "put /ends/a 1",
+        "put /ends/z 1",
+    ]:
+        assert kvctl(secured, line, "root").status == 0
+    # The user may not read the keys between these two.
+    with sync.Client([secured.url], auth=("ends", "pw")) as client:
+        revision = client.txn(then=[Delete("/ends/a"), Delete("/ends/z")]).revision
+    assert kvctl(secured, f"undo {revision}", "ends").status == 0
+    assert kvctl(secured, "get /ends/z --raw", "ends").out == "1"
+
+
+def test_author_selects_changes_and_the_limit_counts_those(secured):
+    for value, user in enumerate(["007", "007", "root", "007", "root"]):
+        kvctl(secured, f"put /app/authors {value}", user)
+    for limit, values in [(2, "31"), (3, "310")]:
+        line = f"history /app/authors --author 007 --limit {limit}"
+        result = kvctl(secured, line, "007")
+        assert [row[-1] for row in result.out.splitlines()[1:]] == [*values]
+        assert ("raise --limit" in result.err) == (limit == 2)
 
 
 def test_user_who_may_only_read_can_preview_a_large_undo(secured):

@@ -4,10 +4,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from kvd.client import RequestRejected
 from kvd.client.v3 import Compacted, PermissionDenied, Put, Txn, prefix
 from kvd.testing import InMemoryMember
 from kvd.testing.memory.host import EPOCH_NS
 from tests.support.secured_cluster import SecuredCluster
+from tests.unit.cli.kvctl.commands.v3.changes import shift_clock
 
 
 @pytest.fixture
@@ -34,6 +36,19 @@ def test_changes_have_their_values_and_times_within_the_namespace(member):
     assert (deletion.removed, deletion.revision, deletion.previous) == (True, 4, put.kv)
     assert (put.user, put.cause) == ("", "write")
     assert start < put.time < start + timedelta(seconds=2)
+
+
+def test_wrong_clock_widens_the_start_and_rejects_the_end(member):
+    client = member.v3_client()
+    shift_clock(member, 600)
+    member.result_of(client.put("/a", "early"))
+    shift_clock(member, -600)
+    moment = pass_time(member)
+    history = member.result_of(client.history("/a", since=moment))
+    assert (len(history), history.widened) == (1, True)
+    assert not member.result_of(client.history("/a")).widened
+    with pytest.raises(RequestRejected, match="between 1 and 2"):
+        member.result_of(client.history("/a", until=moment))
 
 
 def test_bounds_select_changes(member):

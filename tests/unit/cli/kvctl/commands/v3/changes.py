@@ -24,6 +24,10 @@ def now(member):
     return moment.isoformat()
 
 
+def shift_clock(member, seconds):
+    member._host.clock._epoch_ns += seconds * 10**9
+
+
 def transact(member, *operations):
     return member.result_of(member.v3_client().txn(then=operations)).revision
 
