@@ -103,9 +103,7 @@ def confirms_cluster(expected: ClusterIdentity, response: Response) -> bool:
     """
     if (found := read_identity(response)) is not None:
         if found.differs_from(expected):
-            raise UnconfirmedEndpointError(
-                "another cluster listens at this member's advertised URL"
-            )
+            raise UnconfirmedEndpointError("another cluster listens at this URL")
         return True
     retry_after = response.headers.get("retry-after", "")
     if (

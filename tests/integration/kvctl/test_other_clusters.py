@@ -9,6 +9,7 @@ import pytest
 
 from kvd.client import NoResponse, Unacknowledged
 from kvd.client.sync import Client
+from kvd.client.transport.http_transport import HttpTransport
 from tests.integration.conftest import COMMAND_SECONDS
 from tests.support.polling import until
 from tests.support.servers import (
@@ -63,6 +64,42 @@ def test_clients_do_not_move_to_a_twin(twins):
     assert "another cluster listens" in output
     assert "of-the-twin" not in output
     assert "kvs" not in call_v3(twin, "kv/range", key="aw==")
+
+
+@pytest.fixture
+def distrusted(monkeypatch):
+    """The endpoints at which a Python client has found another cluster."""
+    found, distrust = [], HttpTransport.distrust
+
+    def record(transport, endpoint):
+        distrust(transport, endpoint)
+        found.append(endpoint)
+
+    monkeypatch.setattr(HttpTransport, "distrust", record)
+    return found
+
+
+def test_client_does_not_fail_over_to_a_second_configured_cluster(twins, distrusted):
+    own, twin = twins
+    with Client([own.url, twin.url]) as client:
+        client.put("k", "1")
+        assert until(lambda: distrusted) == [twin.url]
+        own.kill()
+        with pytest.raises(NoResponse, match="only one cluster"):
+            client.get("k")
+        start_all([own])
+        assert client.get("k").text == "1"
+
+
+def test_client_follows_a_cluster_that_replaces_its_own(twins, distrusted):
+    own, replacement = twins
+    replacement.kill()
+    with Client([own.url, replacement.url]) as client:
+        client.put("k", "1")
+        own.kill()
+        start_all([replacement])
+        assert client.get("k") is None
+    assert distrusted == []
 
 
 def test_kvctl_rejects_the_endpoints_of_two_clusters(twins):
