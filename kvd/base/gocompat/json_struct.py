@@ -48,19 +48,9 @@ def parse_json(data: bytes) -> object:
     :raises BadDocumentError: the document is malformed, is nested too deeply, or has
         more than about ten thousand values.
     """
-    document, rest = _parse_with_remainder(data)
+    document, rest = parse_with_remainder(data)
     if rest.strip(_BLANKS):
         raise BadDocumentError("invalid JSON: unexpected data after the document")
-    return document
-
-
-def parse_first_document(data: bytes) -> object:
-    """
-    Parse the first JSON document and ignore the rest, like Go's ``json.Decoder``.
-
-    :raises BadDocumentError: the first document is invalid.
-    """
-    document, _ = _parse_with_remainder(data)
     return document
 
 
@@ -76,8 +66,8 @@ def unmarshal_struct(document: object, struct: Struct) -> Fields:
     return fields
 
 
-def _parse_with_remainder(data: bytes) -> tuple[object, str]:
-    """Parse the first JSON document, and return it with the remaining text."""
+def parse_with_remainder(data: bytes) -> tuple[object, str]:
+    """Return the first document, as Go's ``json.Decoder`` does, and the rest."""
     if sum(map(data.count, _MARKS)) > _MARKS_MAX:
         raise BadDocumentError("the JSON document has too many values")
     depth = 0
@@ -111,7 +101,7 @@ def _fill_struct(fields: Fields, document: object, struct: Struct, path: str) ->
     if not isinstance(document, JsonObject):
         raise BadDocumentError(f"{path}: expected an object")
     for given, value in document:
-        name = _match_field_name(given, struct)
+        name = match_field_name(given, struct)
         if not name:
             continue
         kind = struct[name]
@@ -126,7 +116,7 @@ def _fill_struct(fields: Fields, document: object, struct: Struct, path: str) ->
             _fill_struct(fields.setdefault(name, {}), value, cast(Struct, kind), name)
 
 
-def _match_field_name(given: str, struct: Struct) -> str:
+def match_field_name(given: str, struct: Struct) -> str:
     """Find a struct field by exact name, then case-insensitively. Return "" if none."""
     if given in struct:
         return given

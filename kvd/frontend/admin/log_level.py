@@ -19,7 +19,7 @@ def put_log_level(member: MemberContext, request: Request) -> Response:
     if request.form_problem:
         return _INVALID_BODY
     try:
-        document = json_struct.parse_first_document(request.body)
+        document, _ = json_struct.parse_with_remainder(request.body)
         shown = json_struct.unmarshal_struct(document, _BODY).get("Level", "")
     except json_struct.BadDocumentError:
         return _INVALID_BODY

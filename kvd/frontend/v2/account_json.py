@@ -10,14 +10,14 @@ from kvd.store.v2.accounts import PutRole, Role, User
 from kvd.store.v2.permissions import NOTHING, OptionalStrings, Permissions
 
 _PERMISSIONS: Struct = {"kv": {"read": list, "write": list}}
-_USER: Struct = {
+USER: Struct = {
     "user": str,
     "password": str,
     "roles": list,
     "grant": list,
     "revoke": list,
 }
-_ROLE: Struct = {
+ROLE: Struct = {
     "role": str,
     "permissions": _PERMISSIONS,
     "grant": _PERMISSIONS,
@@ -44,8 +44,8 @@ def read_user(body: bytes) -> UserRequestBody:
 
     :raises BadDocumentError: the body is malformed or a field has the wrong type.
     """
-    document = json_struct.parse_first_document(body)
-    fields = json_struct.unmarshal_struct(document, _USER)
+    document, _ = json_struct.parse_with_remainder(body)
+    fields = json_struct.unmarshal_struct(document, USER)
     return UserRequestBody(
         fields.get("user", ""),
         fields.get("password", ""),
@@ -61,8 +61,8 @@ def read_role(body: bytes) -> PutRole:
 
     :raises BadDocumentError: the body is malformed or a field has the wrong type.
     """
-    document = json_struct.parse_first_document(body)
-    fields = json_struct.unmarshal_struct(document, _ROLE)
+    document, _ = json_struct.parse_with_remainder(body)
+    fields = json_struct.unmarshal_struct(document, ROLE)
     return PutRole(
         fields.get("role", ""),
         _parse_permissions(fields.get("permissions")) or NOTHING,

@@ -72,7 +72,7 @@ _INTERVENTIONS: Final = (
 )
 CAUSE_BY_EVENT: Final = {cause.event: cause for cause in _INTERVENTIONS}
 """What admission control does by itself, without an error of a handler."""
-EVENTS: Final = (*CAUSE_BY_EVENT, "rejected", "denied")
+EVENTS: Final = (*CAUSE_BY_EVENT, "rejected", "denied", "ignored-field")
 """The labels of ``kvd_admission_events_total``."""
 
 _SEND_LESS: Final = "send less at a time, or raise the limit"
@@ -109,6 +109,12 @@ CAUSE_BY_INCIDENT: Final = {
     ),
     Incident.PATH_DEPTH: _rejected("path-depth-max", "use shorter keys"),
     Incident.PATH_BYTES: _rejected("path-bytes-max", "use shorter keys"),
+    Incident.IGNORED_FIELD: Cause(
+        "ignored-field",
+        "",
+        "rejecting writes of {principal} that have an unknown or misplaced field; the "
+        "response explains it; fix the client, or set ignore-unknown-fields",
+    ),
     Incident.WRONG_PASSWORD: _denied("wrong user name or password"),
     Incident.NO_PERMISSION: _denied("no permission"),
     Incident.CREDENTIALS: _denied("wrong password, or no permission"),

@@ -101,11 +101,11 @@ def test_invalid_unicode_becomes_replacement_character():
 
 
 def test_reading_only_the_first_json_document_ignores_trailing_data():
-    assert json_struct.parse_first_document(b' {"a":1} trailing') == [("a", 0)]
+    assert json_struct.parse_with_remainder(b' {"a":1} trailing')[0] == [("a", 0)]
     with pytest.raises(BadDocumentError):
         json_struct.parse_json(b'{"a":1} trailing')
     with pytest.raises(BadDocumentError):
-        json_struct.parse_first_document(b"")
+        json_struct.parse_with_remainder(b"")
 
 
 def test_huge_json_number_is_accepted_without_the_cost_of_parsing_it():

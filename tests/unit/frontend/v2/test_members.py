@@ -403,7 +403,7 @@ def test_member_json_is_limited_in_depth_and_size(send_json, port, read):
             "the JSON document has too many values",
         )
     with pytest.raises(json_struct.BadDocumentError):
-        json_struct.parse_first_document(b"[" * 40_000 + b"]" * 40_000)
+        json_struct.parse_with_remainder(b"[" * 40_000 + b"]" * 40_000)
     # Brackets inside strings do not count toward the depth.
     assert "expected an object" in send_json(body='["' + "[" * 1000 + '\\"["]')[1]
     full = '{"peerURLs":["http://b:1"]}'.ljust(64 << 10)
