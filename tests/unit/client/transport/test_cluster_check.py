@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.client import NoResponse
+from kvd.client import NoResponse, OutcomeUnknown
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.testing import InMemoryCluster
 
@@ -34,4 +34,13 @@ def test_discovered_endpoint_is_checked_on_each_connection(
         member.wait_until_serving()
     monkeypatch.setattr(MemberContext, "cluster_id_header", b"X-Etcd-Cluster-Id: 1\r\n")
     with pytest.raises(NoResponse, match="another cluster listens"):
+        cluster.result_of(write(client))
+
+
+def test_survey_of_the_endpoints_takes_none_of_a_tests_faults(cluster):
+    client = cluster.v3_client()
+    cluster.result_of(write(client))
+    cluster.lose_next_response()
+    cluster.advance(1)
+    with pytest.raises(OutcomeUnknown):
         cluster.result_of(write(client))
