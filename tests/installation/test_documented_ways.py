@@ -5,6 +5,7 @@ Installs a wheel with the installation guide's commands, away from the checkout.
 """
 
 import os
+import platform
 import shutil
 import subprocess
 import sys
@@ -28,8 +29,10 @@ def wheel(tmp_path_factory) -> Path:
 
 
 def install(wheel: Path, home: Path, lines: list[Line]) -> None:
-    """Run commands in a new home directory, which contains only the wheel."""
+    """Run commands in a new home directory, which has two wheels, as a release does."""
     shutil.copy(wheel, home)
+    native_tag = f"manylinux2014_{platform.machine()}"
+    shutil.copy(wheel, home / wheel.name.replace("-any.", f"-{native_tag}."))
     tools = home / "tools"
     tools.mkdir()
     python = Path(sys.executable)

@@ -85,7 +85,10 @@ def test_pipx_installs_a_wheel(reader, newcomer):
     newcomer("root").type([Line("apt-get install -y pipx", "...\n")])
     with_pipx, _ = named_block(GUIDE, "tools").lines
     build = f"cd $(mktemp -d) && pip wheel -q --no-deps {CLONE}"
-    reader.type([Line(build, "...\n"), Line("deactivate"), with_pipx])
+    name_as_native = "w=$(ls *.whl) && cp $w ${w/-any./-manylinux2014_$(uname -m).}"
+    reader.type(
+        [Line(build, "...\n"), Line(name_as_native), Line("deactivate"), with_pipx]
+    )
     check_member(reader, "~/.local/bin", is_native=False)
 
 
