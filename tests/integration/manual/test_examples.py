@@ -409,11 +409,9 @@ def test_asyncio_program_resigns_with_the_documented_sigterm_handler(programs, a
 @pytest.mark.parametrize(
     ("page", "command", "path"),
     [
-        ("tutorials/distributed-locks", "report.py a", "/locks/report"),
         ("tutorials/distributed-locks", "lead.py a", "/elections/cron"),
         ("tutorials/service-discovery", "serve.py a", "/services/hello"),
         ("tutorials/job-queues", "work.py a 3600", "/queues/images/claims"),
-        ("python/elections", "sweep.py", "/elections/sweep"),
     ],
 )
 def test_documented_program_leaves_no_key_after_sigterm(

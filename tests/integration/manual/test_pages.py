@@ -15,6 +15,7 @@ from tests.support.pages import (
     ROOT,
     Commands,
     Line,
+    code_blocks,
     commands,
     named_block,
     other_tests,
@@ -158,6 +159,24 @@ def test_documented_commands_produce_documented_output(reader, document):
     reader.follow(own_steps(document))
 
 
+def test_first_example_of_the_readme_shows_who_made_each_change(reader):
+    accounts = """
+        kvctl role add root
+        for name in root anna bob; do
+            kvctl user add $name:secret && kvctl user grant-role $name root
+        done
+        kvctl auth enable
+        kvctl --user anna:secret put /app/limit 100
+        kvctl --user bob:secret put /app/limit 1
+    """
+    (reader.directory / "accounts.sh").write_text(accounts)
+    _, _, example = code_blocks(ROOT / "README.rst")[0]
+    reader.start("kvd --config conf/single.yml --bcrypt-cost 4")
+    reader.wait_ready()
+    reader.type([Line("sh -e accounts.sh", "...\n")])
+    reader.type([Line("export KVCTL_USER=anna:secret"), *parse_console_block(example)])
+
+
 def test_migration_guide_works_with_etcd_3_5(reader, newer_etcd):
     needs_clients()
     reader.environment["PATH"] = f"{newer_etcd}:{reader.environment['PATH']}"
@@ -201,7 +220,8 @@ def test_single_member_example_can_be_restarted_and_removes_its_pid_file(reader)
 
 def test_make_run_prints_and_runs_the_twistd_command_of_the_quick_start(reader):
     command = "twistd -n --pidfile= kvd --config conf/single.yml --ui edit"
-    assert command in (DOCS / "tutorials/quick-start.rst").read_text()
+    for page in (ROOT / "README.rst", DOCS / "tutorials/quick-start.rst"):
+        assert command in page.read_text()
 
     running = reader.start("make run")
     reader.wait_ready()

@@ -74,6 +74,8 @@ def test_three_machines_tutorial_works_from_a_member_and_a_workstation(
     untouched = workstation.fetch("/v2/stats/store")
     run_on_clients(steps(PAGE, "Checking the cluster"))
     run_on_clients(steps(PAGE, "Working with a key"))
+    for machine in (first, workstation):  # v2 commands follow the advertised URLs.
+        machine.type([Line("kvctl --api 2 set /message Hello", "Hello\n")])
 
     second.do(block("kill"))
     until(lambda: not second.fetch("/version"))
@@ -89,6 +91,7 @@ def test_three_machines_tutorial_works_from_a_member_and_a_workstation(
     second.wait_until_healthy()
     run_on_clients([block("recovered")])
     assert workstation.fetch("/v2/stats/store") == untouched
+    workstation.type([Line(f"kvctl --endpoints {LOOPBACK} get /message")])
 
     for machine in members:
         machine.follow(steps(PAGE, "Stopping the cluster"))
