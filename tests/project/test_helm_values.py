@@ -1,4 +1,4 @@
-"""The manual classifies every value of the chart. ``make helm-values`` tries them."""
+"""Every value of the chart has an example, which ``make helm-values`` tries."""
 
 import json
 
@@ -36,13 +36,13 @@ def test_schema_describes_every_default_value():
 
 
 def test_every_row_of_the_table_has_an_example():
-    assert list(read_table()) == list(CHANGES)
+    assert set() < read_table().keys() <= CHANGES.keys()
 
 
 @pytest.mark.parametrize("value", list(value_names(SCHEMA)))
-def test_value_is_named_by_a_row_whose_example_changes_it(value):
+def test_value_is_named_by_an_example_that_changes_it(value):
     assert any(
         any(contains(group, value) for group in row.split(", "))
         and any(contains(value, name) for name in change.names)
         for row, change in CHANGES.items()
-    ), "add it to a row in docs/operations/helm-values.rst, and to that row's example"
+    ), "add it to an example in tests/long/kubernetes/changes.py"

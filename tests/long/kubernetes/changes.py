@@ -1,7 +1,8 @@
 """
-The manual's table of changes to a Helm release, and an example of each row.
+Examples of changes to a Helm release, and the manual's table of those that fail.
 
-``walk_changes.py`` runs the examples, and expects the results that the table gives.
+``walk_changes.py`` runs the examples, and expects the results that the table gives. An
+example without a row must work, and so must its rollback.
 ``tests/project/test_helm_values.py`` checks that they cover every value of the chart.
 """
 

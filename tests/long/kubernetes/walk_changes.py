@@ -13,7 +13,7 @@ from http.client import HTTPException
 
 import pytest
 
-from tests.long.kubernetes.changes import CHANGES, OTHER_PASSWORD, read_table
+from tests.long.kubernetes.changes import CHANGES, OTHER_PASSWORD, Row, read_table
 from tests.long.kubernetes.control_plane import ADDRESS, wait_for
 from tests.long.kubernetes.node import IMAGE, ctr
 from tests.long.kubernetes.release import (
@@ -28,7 +28,7 @@ from tests.long.kubernetes.release import (
 from tests.long.s3.seaweedfs import run_seaweedfs
 
 RELEASES_AT_A_TIME = 4
-TABLE = read_table()
+TABLE = dict.fromkeys(CHANGES, Row("Yes", "Yes")) | read_table()
 # The node would otherwise have no CPU left to promise to the pods of several releases.
 SMALL = "resources.requests.cpu=10m"
 
