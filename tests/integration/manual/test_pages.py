@@ -177,6 +177,11 @@ def test_first_example_of_the_readme_shows_who_made_each_change(reader):
     reader.type([Line("export KVCTL_USER=anna:secret"), *parse_console_block(example)])
 
 
+def test_site_acts_as_each_of_its_users_at_a_remote_member(reader):
+    needs_clients()
+    reader.follow(steps("tests/integration/manual/site_users.rst"))
+
+
 def test_migration_guide_works_with_etcd_3_5(reader, newer_etcd):
     needs_clients()
     reader.environment["PATH"] = f"{newer_etcd}:{reader.environment['PATH']}"
