@@ -97,6 +97,7 @@ class Member:
         start.
     :ivar saves_at_once: if False, each disk write waits for a call to :meth:`saved`.
     :ivar reads_wal_at_once: if False, each WAL read waits for :meth:`read_wal`.
+    :ivar applies_at_once: if False, the member applies no more entries.
     """
 
     def __init__(self, network, member_id, disk, config, randbelow, make):
@@ -170,9 +171,9 @@ class Member:
                     self.network.snapshots.get((meta.index, meta.term), ())
                 )
                 self.raft.report_snapshot_restored(meta)
-            for entry in ready.committed:
-                self.apply(entry)
-            if ready.committed:
+            if ready.committed and self.applies_at_once:
+                for entry in ready.committed:
+                    self.apply(entry)
                 self.raft.report_applied(ready.committed[-1].index)
             for read in ready.reads:
                 assert read.context not in self.reads, "a read was confirmed twice"
