@@ -309,6 +309,12 @@ def test_long_keys_do_not_crowd_other_keys_out_of_an_audit_record(
     assert {part["revision"] for part in parts} == {3}
 
 
+def enable_v3_auth(audited):
+    audited.apply(user_add={"name": "root", "hashedPassword": "$2a$10$hash"})
+    audited.apply(user_grant_role={"user": "root", "role": "root"})
+    audited.apply(auth_enable={})
+
+
 @pytest.mark.parametrize("path", ["range", "txn"])
 def test_read_that_is_denied_after_its_read_index_is_audited(audited, path):
     body = {"key": base64("a")}
@@ -316,12 +322,22 @@ def test_read_that_is_denied_after_its_read_index_is_audited(audited, path):
         body = {"success": [{"request_range": body}]}
     text = json.dumps(body)
     head = f"POST /v3/kv/{path} HTTP/1.1\r\nHost: k\r\nContent-Length: {len(text)}\r\n"
+    audited.port.member.add_member(0x1F)  # A sole voter's read would not wait.
     client = audited.port.connect().send(f"{head}\r\n{text}")
     assert audited.port.member.reads
-    audited.apply(user_add={"name": "root", "hashedPassword": "$2a$10$hash"})
-    audited.apply(user_grant_role={"user": "root", "role": "root"})
-    audited.apply(auth_enable={})
+    enable_v3_auth(audited)
     audited.port.settle()
     assert client.output.startswith(b"HTTP/1.1 400 ")
+    (record,) = audited.lines.take()
+    assert (record["what"], record["result"]) == (f"KV/{path.title()}", "refused")
+
+
+@pytest.mark.parametrize("path", ["range", "txn"])
+def test_read_that_a_sole_voter_denies_at_once_is_audited(audited, path):
+    body = {"key": base64("a")}
+    if path == "txn":
+        body = {"success": [{"request_range": body}]}
+    enable_v3_auth(audited)
+    assert audited.fetch(f"kv/{path}", body)["code"] == Status.INVALID_ARGUMENT
     (record,) = audited.lines.take()
     assert (record["what"], record["result"]) == (f"KV/{path.title()}", "refused")

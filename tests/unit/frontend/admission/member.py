@@ -7,7 +7,8 @@ The gRPC client is written by hand, because h2 is too slow for thousands of call
 import gzip
 import json
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import attrs
 from hpack import Decoder
@@ -16,6 +17,7 @@ from twisted.internet.defer import Deferred
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, FRAME_BYTES_MAX, WINDOW_BYTES
 from kvd.net.http2.request_bodies import STREAM_WINDOW_BYTES
+from kvd.raft.messages import Configuration
 from kvd.store.mvcc.accounts import V3Identity
 from kvd.store.protobuf import messages as pb
 from tests.support import clock_steps
@@ -68,6 +70,21 @@ class Member:
         for _ in range(int(seconds * 10)):
             self.clock.rightNow += 0.1
             self.settle()
+
+    @contextmanager
+    def queuing_reads(self) -> Iterator[None]:
+        """
+        Make the reads that arrive in this block wait for Raft, as in a larger cluster.
+
+        The member counts a second voter meanwhile, so the reactor must not run.
+        """
+        raft = self.components.node.driver.raft
+        alone = raft.configuration
+        raft.configuration = Configuration(alone.voters | {1})
+        try:
+            yield
+        finally:
+            raft.configuration = alone
 
     def connect(self, address: str, **options) -> GrpcConnection:
         self.clients.append(GrpcConnection(self, address, **options))

@@ -397,12 +397,19 @@ def test_candidates_do_not_each_keep_a_copy_of_the_leaders_value(start_member):
     assert heap_bytes() - before < 10 * MIB
 
 
+def hold_reads(member, monkeypatch):
+    """Make all linearizable reads wait forever."""
+    node = member.components.node
+    monkeypatch.setattr(type(node), "can_read_alone", False)
+    node.queue_read = lambda *_: Pending()
+
+
 @pytest.mark.source_only("patches compiled code")
 def test_gateway_calls_in_progress_on_http2_count_against_the_memory_budget(
-    start_member,
+    start_member, monkeypatch
 ):
     member = start_member()
-    member.components.node.queue_read = lambda *_: Pending()  # Reads wait forever.
+    hold_reads(member, monkeypatch)
     client = Http2Client(member)
     for _ in range(100):
         client.fetch("POST", "/v3/kv/range", b'{"key":"YQ=="}')
@@ -411,9 +418,11 @@ def test_gateway_calls_in_progress_on_http2_count_against_the_memory_budget(
 
 @pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize("method", ["Range", "UserDelete"])
-def test_waiting_call_counts_all_copies_of_its_large_request(start_member, method):
+def test_waiting_call_counts_all_copies_of_its_large_request(
+    start_member, method, monkeypatch
+):
     member = start_member()
-    member.components.node.queue_read = lambda *_: Pending()  # Reads wait forever.
+    hold_reads(member, monkeypatch)
     member.components.node.propose_with_listener = lambda *_: lambda: None
     text = "x" * 300 * KIB
     request = pb.AuthUserDeleteRequest(name=text)  # also a valid RangeRequest
@@ -476,7 +485,8 @@ def test_small_transaction_that_waits_is_charged_for_its_operations(
     client = member.connect("client")
     calls = [client.start("Txn", request) for _ in range(100)]
     client._send_data()
-    client.client.send(bytes(client._output))
+    with member.queuing_reads():
+        client.client.send(bytes(client._output))
     client._output.clear()
     assert member.ledger.used_bytes > 100 * 15 * KIB
     member.settle()

@@ -38,13 +38,18 @@ def grpc(method, request, address="10.0.0.7", **options):
         # Without a read batch, Raft does not run before the next iteration.
         client._send_data()
         data, client._output = bytes(client._output), bytearray()
-        client.client.send(data)
+        with member.queuing_reads():
+            client.client.send(data)
 
     return send
 
 
 def gateway(path, **document):
-    return lambda member: member.post("10.0.0.7", path, document)
+    def send(member):
+        with member.queuing_reads():
+            member.post("10.0.0.7", path, document)
+
+    return send
 
 
 def v2(text):

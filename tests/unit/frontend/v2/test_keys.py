@@ -233,6 +233,14 @@ def test_sole_voter_serves_a_linearizable_read_at_once(make_port, query):
     assert b'"value":"1"' in send(port, f"GET /v2/keys/a{query}").output
 
 
+def test_stalled_sole_voter_rejects_a_linearizable_read(make_port):
+    port = make_port(members=(OWN,))
+    port.member.reject_requests(UnavailableReason.DISK_STALLED)
+    client = send(port, "GET /v2/keys/")
+    port.settle()
+    assert b"stalled" in client.output
+
+
 def test_sole_voter_that_does_not_lead_serves_no_read_at_once(make_port):
     """After a restart, it has yet to commit the writes that it has acknowledged."""
     port = make_port(members=(OWN,))

@@ -10,6 +10,7 @@ from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.store.mvcc import rpc_errors
 from kvd.store.protobuf import messages as pb
 from tests.support.garbage import classes_in_cycles
+from tests.support.stepped_node import OWN
 from tests.unit.frontend.v3.harness import ServiceHarness
 
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
@@ -26,15 +27,27 @@ every_read = pytest.mark.parametrize("read", READS.values(), ids=READS)
 
 @pytest.fixture
 def harness():
-    harness = ServiceHarness()
+    return serve_keys(ServiceHarness())
+
+
+@pytest.fixture
+def sole_voter():
+    return serve_keys(ServiceHarness(members=(OWN,)))
+
+
+def serve_keys(harness):
     service = Keys(harness.context, harness.authorization)
     harness.rpcs = build_rpc_table("etcdserverpb.KV", service)
     return harness
 
 
+def method_of(read):
+    return "Range" if isinstance(read, pb.RangeRequest) else "Txn"
+
+
 def start(harness, read):
     """Start a read as a transport does. Return it with a list for its outcome."""
-    method = "Range" if isinstance(read, pb.RangeRequest) else "Txn"
+    method = method_of(read)
     with harness.client("client"):
         pending = harness.rpcs[f"/etcdserverpb.KV/{method}"].unary(Caller(), read)
     outcome = []
@@ -128,8 +141,7 @@ def test_read_that_times_out_fails_and_leaks_nothing(harness, read):
 @every_read
 def test_stalled_member_rejects_a_read_at_once(harness, read):
     harness.member.reject_requests(UnavailableReason.DISK_STALLED)
-    method = "Range" if read is EVERYTHING else "Txn"
-    assert harness.start(method, read) == [rpc_errors.DISK_STALLED]
+    assert harness.start(method_of(read), read) == [rpc_errors.DISK_STALLED]
 
 
 def test_listener_that_raises_does_not_affect_other_reads(harness, logged_failures):
@@ -150,3 +162,45 @@ def test_waiting_transaction_is_charged_for_its_memory_and_can_be_shed(harness):
     assert outcome == [SHED_ERROR]
     assert used_bytes(harness) == 0
     assert not harness.member.reads
+
+
+# -- A sole voter ----------------------------------------------------------------------
+
+
+@every_read
+def test_sole_voter_responds_at_once_as_a_quorum_would(harness, sole_voter, read):
+    fill(harness, 3)
+    fill(sole_voter, 3)
+    method = method_of(read)
+    assert sole_voter.start(method, read) == [harness.call(method, read)]
+    assert not sole_voter.member.has_work
+
+
+@every_read
+def test_stalled_sole_voter_rejects_reads_until_its_disk_recovers(sole_voter, read):
+    method = method_of(read)
+    expected = sole_voter.start(method, read)
+    sole_voter.member.reject_requests(UnavailableReason.DISK_STALLED)
+    assert sole_voter.start(method, read) == [rpc_errors.DISK_STALLED]
+    sole_voter.member.reject_requests(None)
+    assert sole_voter.start(method, read) == expected
+
+
+def test_sole_voter_applies_its_committed_entries_before_a_read(sole_voter):
+    sole_voter.start("Put", pb.PutRequest(key=b"0"))
+    sole_voter.member.send_proposals()
+    raft = sole_voter.member.raft
+    raft.commit = raft.log.last
+    outcome = sole_voter.start("Range", ONE_KEY)
+    assert not outcome
+    settle(sole_voter)
+    assert outcome[0].count == 1
+
+
+@pytest.mark.parametrize("is_learner", [False, True])
+def test_read_needs_a_quorum_once_a_second_voter_has_joined(sole_voter, is_learner):
+    sole_voter.member.add_member(0x1F, is_learner=is_learner)
+    sole_voter.member.peers.is_partitioned = True
+    outcome = sole_voter.start("Range", ONE_KEY)
+    settle(sole_voter)
+    assert bool(outcome) is is_learner
