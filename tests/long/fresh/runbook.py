@@ -69,7 +69,8 @@ def follow_runbook(
     for host in hosts:
         host.do(named_block(RUNBOOK, "locate"))
     one.do(named_block(RUNBOOK, "client"))
-    one.do(named_block("docs/tutorials/secure-cluster.rst", "create-users"))
+    for name in ("accounts", "create-users"):
+        one.do(named_block("docs/tutorials/secure-cluster.rst", name))
     one.type([Line("kvctl put /app/limit 100", "OK\n")])
 
     three.type([Line(_LOSE_HOST)])

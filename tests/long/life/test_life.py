@@ -232,7 +232,7 @@ def require_certificates(site):
 def turn_on_authentication(site):
     for path in ("/backup/snapshot", "/v2/keys/", """/v3/kv/put -d '{"key":"YQ=="}'"""):
         site.expect_withdrawal(f"{certificate(WEB)} https://HOST:2379{path}")
-    site.workstation.follow([tutorial("create-users"), tutorial("check-users")])
+    site.workstation.follow(map(tutorial, ("accounts", "create-users", "check-users")))
 
 
 def withdraw_access(site):
