@@ -41,6 +41,8 @@ SCRIPT = """
     watch /app/a --rev 1 -- false -> 1
     tls lock /lock true
     register /services/web/a 127.0.0.1:1 -- true
+    drain /services/web/a --absent
+    tls undrain /services/web/a
     export keys.json --prefix /app/
     tls import keys.json --prefix /copy/
     apply settings.yml /settings/ --format yaml
@@ -76,6 +78,9 @@ SCRIPT = """
     role grant-permission root read /a
     role get root
     role list
+    auth export
+    tls auth apply accounts.yml
+    auth who-can /a
     auth enable
     tls --user root:pw auth status
     --user root:pw auth disable
@@ -166,6 +171,7 @@ def test_every_command_runs_without_a_warning(tmp_path):
     }
     (tmp_path / "archive").mkdir()
     (tmp_path / "settings.yml").write_text("pool: {size: 1}")
+    (tmp_path / "accounts.yml").write_text("{roles: {web: []}, users: {ann: [web]}}")
     (tmp_path / "template").write_text("{{ value('/app/a') | from_yaml }}")
     failures = []
     start_all(servers)
