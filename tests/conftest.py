@@ -16,7 +16,7 @@ import kvd.base.value_class
 from kvd.base.process.garbage import YOUNG_MAX
 from kvd.base.process.logs import is_compiled
 from tests.support import hangs, native
-from tests.support.sizes import random_runs
+from tests.support.sizes import IS_SMALL, random_runs
 from tests.support.variables import remove_user_settings
 
 # Disable Hypothesis's timing checks, so that a busy machine cannot fail a test.
@@ -67,7 +67,10 @@ def pytest_pycollect_makeitem(collector: pytest.Module, name: str, obj: object) 
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run files with slow tests first, so that parallel workers finish together."""
+    """Leave out the exhaustive tests at the small size, and choose the order."""
+    if IS_SMALL:
+        items[:] = [item for item in items if not item.get_closest_marker("exhaustive")]
+    # Files with slow tests run first, so that parallel workers finish together.
     slow = {item.path for item in items if "slow" in item.keywords}
     items.sort(key=lambda item: item.path not in slow)
 

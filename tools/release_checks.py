@@ -6,7 +6,7 @@ lists its *inputs*, the files that can affect it. When it passes, a file in ``RE
 records its command and a digest of its inputs, and the check counts as passed for as
 long as both match. The exit status is 0 only if that is true of every check.
 
-Eight checks have all of kvd among their inputs. The others run once for each version,
+Nine checks have all of kvd among their inputs. The others run once for each version,
 and again after a change to the packages that they are about.
 """
 
@@ -21,7 +21,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 from typing import NamedTuple
 
-from tools.checks import Checks, Result, format_row
+from tools.checks import Checks, Result, format_row, run_program
 
 RESULTS = Path("tests/long/results")
 LOGS = Path("build/release-checks")
@@ -78,7 +78,8 @@ EVERYTHING = ("*",)
 COMMON = (
     *EVERYTHING,
     *("!*.rst", "!docs/*", "!deploy/*", "!.github/*", "!bench/*"),
-    *("!tools/*checks.py", "!tools/release.sh", "!tools/debian.sh"),
+    *("!tools/*checks.py", "!tools/stages.py"),
+    *("!tools/release.sh", "!tools/debian.sh"),
     "!tests/*/test_*.py",
     *("!tests/browser/*", "!tests/fuzzer/*", "!tests/installation/*"),
     *("!tests/integration/*", "!tests/long/*", "!tests/project/*"),
@@ -110,7 +111,6 @@ KUBERNETES = (
     *("kvd/frontend/admin/status.py", "tools/install_python.sh", ".python-version"),
 )
 
-# CI runs make test-all, so it is not repeated here.
 CHECKS = (
     # This must end before another check creates a mount namespace, whose copy of a
     # mount would keep a file system alive after its simulated power failure.
@@ -212,6 +212,7 @@ CHECKS = (
         "MINUTES=15",
         resources=(),
     ),
+    Check("test-all", EVERYTHING, resources=(PORTS, TIMELY_CPU)),
     Check("newest-deps", (*ONCE, "kvd/base/twisted_compat.py", "kvd/net/tls/*")),
     Check("pythons", (*ONCE, "tests/long/pythons.py")),
     # The source archive contains every file.
@@ -447,7 +448,4 @@ def prepare_environment(environment: MutableMapping[str, str]) -> None:
 
 if __name__ == "__main__":
     prepare_environment(os.environ)
-    try:
-        sys.exit(main())
-    except KeyboardInterrupt:
-        sys.exit("\ninterrupted; the same command continues with the remaining checks")
+    run_program(main, "interrupted; the same command continues with the other checks")

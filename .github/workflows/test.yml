@@ -13,8 +13,8 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  # The full suite runs on Debian 12, because it compares kvd with that release's etcd 3.4.
-  test-all:
+  # CI runs on Debian 12, because it compares kvd with that release's etcd 3.4.
+  ci:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
@@ -22,7 +22,7 @@ jobs:
       # The tests create network namespaces, kill process trees and run Chromium.
       options: --privileged --init --shm-size=1g
     steps:
-      - name: Install the prerequisites of make test-all
+      - name: Install the prerequisites
         run: |
           apt-get update
           apt-get install --no-install-recommends -y \

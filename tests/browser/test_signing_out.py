@@ -35,7 +35,9 @@ def firefox(tmp_path_factory):
         yield session
 
 
-@pytest.fixture(params=["chromium", "firefox"])
+@pytest.fixture(
+    params=["chromium", pytest.param("firefox", marks=pytest.mark.exhaustive)]
+)
 def tab(request, member):
     if request.param == "firefox":
         with closing(FirefoxTab(request.getfixturevalue("firefox"))) as tab:

@@ -97,7 +97,8 @@ def setups():
         elif tag := re.search(r"-cp3(\d+)-", Path(wheel).name):
             yield wheel, f"3.{tag[1]}", "pinned"
         else:
-            yield wheel, PYTHON_VERSION, "lowest"
+            lowest = (wheel, PYTHON_VERSION, "lowest")
+            yield pytest.param(*lowest, marks=pytest.mark.exhaustive)
             yield wheel, PYTHON_VERSION, "pinned"
 
 

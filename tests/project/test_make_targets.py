@@ -61,7 +61,12 @@ def test_weekly_workflow_runs_every_long_target():
     }
     # make mutants reports on a module that a person has chosen, and cannot fail.
     assert targets - scheduled == {"mutants"}
-    assert {check.target for check in CHECKS} <= scheduled
+    assert {check.target for check in CHECKS} - scheduled == {"test-all"}
+
+
+def test_nightly_workflow_runs_make_test_all():
+    workflow = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())
+    assert workflow["jobs"]["test-all"]["steps"][-1]["run"].endswith("make test-all")
 
 
 def test_misspelled_build_is_rejected():

@@ -44,7 +44,7 @@ def commit(path, text):
 
 
 @pytest.fixture
-def run(tmp_path, monkeypatch):
+def run(tmp_path, monkeypatch, runs_checks):
     """Return the exit status and the targets that have run, in a new repository."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("MAKEFLAGS", raising=False)
@@ -192,9 +192,9 @@ def repeated_after(*paths):
     return {check.target for check in CHECKS if any(map(check.reads, paths))}
 
 
-def test_fix_repeats_eight_checks_and_those_that_are_about_its_package():
+def test_fix_repeats_nine_checks_and_those_that_are_about_its_package():
     always = {"upgrade", "delays", "not-delayed", "seeds", "memory-limit", "release"}
-    always |= {"installation", "packages-debian12"}
+    always |= {"installation", "packages-debian12", "test-all"}
     rest = ("tests/unit/cli/kvctl/test_tree.py", "docs/reference/kvctl.rst", "NEWS.rst")
     assert repeated_after("kvd/cli/kvctl/tree.py", *rest) == always
     assert repeated_after("kvd/features/backup/archive/stores.py") == {*always, "s3"}

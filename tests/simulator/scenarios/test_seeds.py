@@ -15,6 +15,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threade
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_all_seeds_pass_and_every_fault_kind_occurs():
     """``TEST_SIMULATION_SEEDS`` sets the number of seeds. Rare faults need many."""
     tally = Tally()
