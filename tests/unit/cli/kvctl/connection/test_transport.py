@@ -17,7 +17,12 @@ from kvd.cli.kvctl.connection.transport import (
     TransportSettings,
     curl_command,
 )
-from kvd.cli.kvctl.errors import DeadlineExceeded, EndpointFailed, InvalidResponse
+from kvd.cli.kvctl.errors import (
+    DeadlineExceeded,
+    EndpointFailed,
+    InvalidResponse,
+    command_error,
+)
 from kvd.net.endpoint import parse_endpoint
 from tests.conformance.misbehaving import EVENT, misbehaving_server
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
@@ -191,3 +196,18 @@ def test_v3_request_without_a_token_declares_a_password(auth):
         pool.submit(transport.send, endpoint, ClientRequest("POST", "/v3/kv/put"), None)
         with listener.accept()[0] as peer:
             assert (b"Has-Password: true" in peer.recv(1000)) is (auth is not None)
+
+
+def test_wrong_port_is_not_suggested_for_an_endpoint_that_has_responded():
+    transport = make_transport()
+
+    def hint_after_a_closed_connection():
+        with pytest.raises(EndpointFailed) as raised:
+            transport.send(endpoint, ClientRequest("GET", "/closes"), None)
+        return command_error(raised.value).hint
+
+    with misbehaving_server() as url:
+        endpoint = parse_endpoint(url)
+        assert "peer port" in hint_after_a_closed_connection()
+        transport.send(endpoint, ClientRequest("GET", "/200"), None)
+        assert "peer port" not in hint_after_a_closed_connection()
