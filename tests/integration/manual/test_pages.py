@@ -192,15 +192,12 @@ def test_migration_guide_works_with_etcd_3_5(reader, newer_etcd):
     )
 
 
-def test_authentication_guide_works_with_etcdctl_instead_of_kvctl(reader):
+def test_guide_to_v2_accounts_works_with_etcdctl_instead_of_kvctl(reader):
     needs_clients()
     replaced = 0
-    for step in steps("docs/operations/access-control.rst"):
+    for step in steps("docs/operations/v2-accounts.rst"):
         if isinstance(step, Commands):
-            flag = "--timeout" if "v2" in step.chapter else "--command-timeout"
-            with_timeout = f"etcdctl {flag} 60s"  # the defaults are 1 and 5 s
-            if step.chapter == "Enabling authentication":
-                with_timeout += " 2>/dev/null"  # It logs that it adds the root role.
+            with_timeout = "etcdctl --timeout 60s"  # the default is 1 s
             replaced += sum(each.command.startswith("kvctl ") for each in step.lines)
             lines = (
                 attrs.evolve(

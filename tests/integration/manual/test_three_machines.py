@@ -107,7 +107,9 @@ def test_secure_cluster_tutorial_confines_each_service_to_its_keys(machines):
     workstation.connect_ssh(members)
     workstation.do(block("copy-certificates"))
     start_members(SECURE_PAGE, members)
-    workstation.follow(map(block, ("connect", "create-users", "check-users")))
+    workstation.follow(
+        map(block, ("connect", "accounts", "create-users", "check-users"))
+    )
 
     for member in members:
         keys = {path.name for path in member.directory.glob("certificates/*.key")}
