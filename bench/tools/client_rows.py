@@ -43,7 +43,7 @@ _RECIPE_ITEMS = 100
 
 
 @attrs.frozen
-class _Workload:
+class Workload:
     """A step that runs ``programs/client.py``, which reports its own CPU time."""
 
     library: str
@@ -79,8 +79,8 @@ def _row(flavor: str, workload: str, items: int) -> Row:
     peer = _PEERS[flavor] if has_peer else ""
     return Row(
         f"{flavor} client: {workload}",
-        [_Workload(flavor, workload)],
-        [_Workload(peer, workload)] if peer else [],
+        [Workload(flavor, workload)],
+        [Workload(peer, workload)] if peer else [],
         peer,
         items=items,
         goal=_GOALS.get((flavor, workload)),
@@ -93,12 +93,12 @@ ROWS = [
     _row("Twisted", "service agent", _RECIPE_ITEMS),
     Row(
         "asyncio client: typed configuration",
-        [_Workload("asyncio", "typed configuration")],
+        [Workload("asyncio", "typed configuration")],
         setup=Setup.SOURCE,
     ),
     Row(
         f"asyncio client: get, {Setup.SECURE.value}",
-        [_Workload("asyncio", "get")],
+        [Workload("asyncio", "get")],
         setup=Setup.SECURE,
         items=_COMPARED["get"],
     ),

@@ -18,6 +18,7 @@ from bench.tools import (
     client_rows,
     http_rows,
     key_rows,
+    team_rows,
     transfer_rows,
     v2_rows,
 )
@@ -33,6 +34,7 @@ ROWS = [
     *http_rows.ROWS,
     *client_rows.ROWS,
     *admin_rows.ROWS,
+    *team_rows.ROWS,
     *key_rows.WRITES,
     *v2_rows.ROWS,
 ]

@@ -123,6 +123,15 @@ class Workloads:
             await result(claim.done())
         return taken
 
+    async def take(self) -> int:
+        """Take and finish the jobs that are already in the queue."""
+        queue, names = self.recipe("queue"), set()
+        for _ in range(self.items):
+            claim = await result(queue.take())
+            names.add(claim.item.name)
+            await result(claim.done())
+        return len(names)
+
     async def topic(self) -> int:
         topic, received = self.recipe("topic"), 0
         offsets = [await result(topic.publish(value)) for _, value in self.keys]
