@@ -9,6 +9,7 @@ BENCHMARKS = {
     "run": "throughput, latency, failover and sizing, compared with etcd",
     "growth": "CPU time per operation as the store grows, compared with etcd",
     "tools": "CPU time of kvctl, the clients and the proxy, compared with their peers",
+    "history": "CPU time of listing changes under a million revisions",
     "publish": "the performance page and the chart, from saved results",
     "official": "the workloads of etcd's own benchmark tool",
     "instructions": "instructions per request, compared with the baseline",
