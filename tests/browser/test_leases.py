@@ -79,6 +79,20 @@ def test_shared_lock_shows_the_holders_that_the_client_reports(
             assert ("more" in text) == (len(shown) > 5)
 
 
+def test_plain_key_below_a_lock_is_neither_holder_nor_waiter(visit, member):
+    with Client(member.url) as client, client.lease(ttl=900) as lease:
+        client.put("/plain/config", "")
+        client.put(f"/plain/{lease.id:x}", "", lease=lease)
+        client.put("/plain/later", "")
+        page = visit(member.url, "#/leases?match=/plain").page
+        cells = page.get_by_role("region", name="Locks").get_by_role("cell")
+        blocked = "Blocked by /plain/config, which is not a contender"
+        expect(cells).to_have_text(["/plain", blocked, f"{lease.id:x}", "1", ""])
+        client.delete("/plain/config")
+        expect(cells.nth(1)).to_have_text(f"{lease.id:x}")
+        expect(cells.nth(3)).to_have_text("0")
+
+
 def test_leases_screen_and_edit_switch_fit_a_phone(visit, member):
     page = visit(member.url, "#/leases", viewport={"width": 390, "height": 740}).page
     for name in "Locks", "Leases":

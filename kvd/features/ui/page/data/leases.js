@@ -62,12 +62,17 @@ function lockOf(path, lease) {
   return slash >= 0 && owner === leaseId(lease) ? path.slice(0, slash) : null;
 }
 
-/** Up to `limit` contenders of one `group` can share a lock, as in recipes/lock.py. */
-function toContender({ key, lease, created, binary }, prefix) {
+/**
+ * Up to `limit` contenders of one `group` can share a lock, as in recipes/lock.py. They
+ * also wait for any other key below its name, although that never `contends`.
+ */
+function toQueueEntry({ key, lease, created, binary }, name) {
+  const prefix = binaryOf(`${name}/`);
   const [group, slots] = key.slice(prefix.length).match(GROUP_PREFIX) ?? ["", 1];
   return {
     path: textOf(key),
     id: leaseId(lease ?? 0),
+    contends: Boolean(lease) && lockOf(textOf(key), lease) === name,
     revision: created,
     preview: previewOf(binary).preview,
     group,
@@ -85,32 +90,37 @@ function countHolders(queue) {
   return firstWaiter < 0 ? queue.length : firstWaiter;
 }
 
-async function readLock(name, context) {
+async function readLock({ name, paths }, context) {
   const prefix = binaryOf(`${name}/`);
   // Read more keys until they include the first waiters.
   for (let limit = 1 + CONTENDERS_SHOWN; ; limit *= 8) {
     const options = { sort_target: "CREATE", sort_order: "ASCEND", limit };
-    const { kvs, count, more } = await readRange(prefixRange(prefix), options, context);
-    const queue = kvs.map((kv) => toContender(kv, prefix));
-    const holderCount = countHolders(queue);
-    if (more && queue.length < holderCount + CONTENDERS_SHOWN) continue;
+    const { kvs, more } = await readRange(prefixRange(prefix), options, context);
+    const queue = kvs.map((kv) => toQueueEntry(kv, name));
+    const frontCount = countHolders(queue);
+    if (more && queue.length < frontCount + CONTENDERS_SHOWN) continue;
+    const front = queue.slice(0, frontCount);
+    const holders = front.filter(({ contends }) => contends);
+    const waiters = queue.slice(frontCount).filter(({ contends }) => contends);
     return {
-      holders: queue.slice(0, Math.min(holderCount, CONTENDERS_SHOWN)),
-      waiters: queue.slice(holderCount, holderCount + CONTENDERS_SHOWN),
-      holderCount,
-      waiterCount: count - holderCount,
+      holders: holders.slice(0, CONTENDERS_SHOWN),
+      waiters: waiters.slice(0, CONTENDERS_SHOWN),
+      blocker: front.find(({ contends }) => !contends),
+      holderCount: holders.length,
+      waiterCount: Math.max(waiters.length, paths.size - holders.length),
     };
   }
 }
 
 /**
  * Return the source of the first `holders` and `waiters` of a lock, and their counts.
+ * `blocker` is a key that is no contender, but is at the front of the queue.
  */
-export const lockSource = ({ name, changed }) => ({
+export const lockSource = ({ name, paths, changed }) => ({
   key: ["v3", "lock", name],
   lane: "detail",
   isOutdated: (data, ageMs) => data.changed !== changed || ageMs >= RECHECK_MS,
-  load: async (context) => ({ ...(await readLock(name, context)), changed }),
+  load: async (context) => ({ ...(await readLock({ name, paths }, context)), changed }),
 });
 
 /** The keys that have leases, as a scan finds them and a watch then updates them. */

@@ -38,15 +38,20 @@ const Contenders = ({ shown, count }) => html`
   ${shown.map((contender) => html`<${Contender} ...${contender} />`)}
   <${More} count=${count - shown.length} />`;
 
+const Blocker = ({ path }) => html`
+  <div>Blocked by <${KeyLink} path=${path} />, which is not a contender</div>`;
+
 function lockRow({ name, query }) {
   const title = html`<${KeyLink} path="${name}/" text=${name} />`;
   if (!query.data || query.error) {
     return [title, html`<${Pending} error=${query.error} />`, null, null, null];
   }
-  const { holders, holderCount, waiters, waiterCount } = query.data;
+  const { holders, blocker, holderCount, waiters, waiterCount } = query.data;
   return [
     title,
-    html`<${Contenders} shown=${holders} count=${holderCount} />`,
+    html`
+      <${Contenders} shown=${holders} count=${holderCount} />
+      ${blocker && html`<${Blocker} ...${blocker} />`}`,
     html`<${Contenders} shown=${waiters} count=${waiterCount} />`,
     format.number(waiterCount),
     holders.map(({ revision }) => html`<div>${format.number(revision)}</div>`),
