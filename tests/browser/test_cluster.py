@@ -78,6 +78,8 @@ def test_restarted_member_shows_its_earlier_downtime_as_recorded_by_its_peers(
     """The history comes from the other members."""
     member = members[2]
     page = visit(members[0].url, "#/cluster").page
+    running = re.compile("follower|leader")
+    expect(state_history(page, member)).to_have_attribute("aria-label", running)
     member.kill()
     expect(page.locator(".health")).to_have_text("2 of 3 healthy")
     # Wait for the outage to be noticed, or the state history would not show it.

@@ -1,17 +1,21 @@
 """The Cluster screen stays true while members restart, leave and join."""
 
 import json
+import re
 
 import pytest
 from playwright.sync_api import expect
 
 from tests.support.polling import until
-from tests.support.servers import Implementation, call_v3, cluster, kill_all
+from tests.support.servers import Implementation, call_v3, cluster, kill_all, try_v3
+
+TIMEOUTS = {"election-timeout": 2000}
+PROMOTE = "cluster/member/promote"
 
 
 @pytest.fixture(scope="module")
 def members(make_members):
-    return make_members(3, **{"election-timeout": 2000})
+    return make_members(3, **TIMEOUTS)
 
 
 def api(member, endpoint):
@@ -39,15 +43,30 @@ def test_election_keeps_its_time_after_all_members_have_restarted(visit, members
         member.stop()
         member.start()
         member.wait_ready()
-        # It samples once a second, and then copies the leader's times.
-        until(lambda member=member: uptime_of(member) > 2.5)
+        wait_for_event(member, f"became leader in term {term}")
     page.goto(f"{leader.url}/ui/#/cluster")
     expect(election.get_by_role("link")).to_have_attribute("href", link)
 
 
-def uptime_of(member):
-    rows = api(member, "cluster")["members"]
-    return next(row["uptime"] for row in rows if row["name"] == member.name)
+def wait_for_event(member, text):
+    until(lambda: any(text in it["text"] for it in api(member, "cluster")["events"]))
+
+
+def add_learner(members, directory):
+    """Add the learner m4 to a cluster, and return it without starting it."""
+    (new,) = cluster(Implementation.KVD, directory, 1, name="m4")
+    url = new.options["initial-advertise-peer-urls"]
+    call_v3(members[0], "cluster/member/add", peerURLs=[url], isLearner=True)
+    new.options["initial-cluster"] = ",".join(
+        f"{it.name}={it.options['initial-advertise-peer-urls']}"
+        for it in (*members, new)
+    )
+    new.options["initial-cluster-state"] = "existing"
+    return new
+
+
+def id_of(member):
+    return str(int(api(member, "me")["member_id"], 16))
 
 
 def test_removal_of_the_leader_and_a_new_learner_are_listed(visit, members, tmp_path):
@@ -56,31 +75,27 @@ def test_removal_of_the_leader_and_a_new_learner_are_listed(visit, members, tmp_
     opened.expected.append("ERR_|Failed to fetch|400")
     page = opened.page
     expect(page.locator(".health")).to_have_text("3 of 3 healthy")
-    leader_id = int(api(leader, "me")["member_id"], 16)
-    call_v3(shown, "cluster/member/remove", ID=str(leader_id))
-    removal = f"{leader.name} was removed from the cluster."
+    expect(page.locator(".state-history .lead").first).to_be_visible()
+    call_v3(shown, "cluster/member/remove", ID=id_of(leader))
+    removal = f"{leader.name}, a voting member, was removed from the cluster."
     expect(events_of(page).filter(has_text=removal)).to_have_count(1)
     expect(page.locator("h1")).to_have_text("Both members are healthy.")
 
-    (new,) = cluster(Implementation.KVD, tmp_path, 1, name="m4")
-    url = new.options["initial-advertise-peer-urls"]
-    call_v3(shown, "cluster/member/add", peerURLs=[url], isLearner=True)
-    address = url.removeprefix("http://")
+    new = add_learner([shown, other], tmp_path)
+    address = new.options["initial-advertise-peer-urls"].removeprefix("http://")
     expect(page.locator("h1")).to_have_text(f"{address} has never been started.")
     expect(page.locator(".advice")).to_contain_text(f"{address} was added and has")
+    wait_for_event(shown, f"{address} was added")
     assert not api(shown, "clients")["missing"]
-    peers = [
-        f"{it.name}={it.options['initial-advertise-peer-urls']}"
-        for it in (shown, other, new)
-    ]
-    new.options["initial-cluster"] = ",".join(peers)
-    new.options["initial-cluster-state"] = "existing"
     try:
         new.start()
         about_new = events_of(page).filter(has_text="m4").locator("span")
-        expect(about_new.last).to_have_text("m4 was added to the cluster.")
+        expect(about_new.last).to_have_text("m4 was added to the cluster as a learner.")
         expect(about_new.filter(has_text="joined the cluster")).to_have_count(1)
         expect(about_new.filter(has_text="reachable")).to_have_count(0)
+        row = page.get_by_role("img", name=re.compile("^m4 "))
+        expect(row).to_have_attribute("aria-label", re.compile("unstarted .* learner"))
+        expect(row.locator(".gone")).to_have_count(0)
         expect(page.locator(".health")).to_have_text("3 of 3 healthy")
         expect(page.locator("h1")).to_have_text("All 3 members are healthy.")
 
@@ -95,5 +110,52 @@ def test_removal_of_the_leader_and_a_new_learner_are_listed(visit, members, tmp_
 
         shown.kill()
         expect(page.locator(".gone-strip a")).to_have_text([other.name, "m4"])
+    finally:
+        kill_all([new])
+
+
+def test_promotion_and_former_member_outlast_a_rolling_restart(
+    visit, make_members, tmp_path
+):
+    leader, removed, other = leader_last(make_members(3, **TIMEOUTS))[::-1]
+    until(lambda: "follower" in str(api(leader, "cluster")["state_histories"]))
+    new = add_learner([leader, removed, other], tmp_path)
+    try:
+        new.start()
+        wait_for_event(leader, "m4 joined")
+        until(lambda: "members" in try_v3(leader, PROMOTE, ID=id_of(new)))
+        removed_id = id_of(removed)
+        removed.kill()
+        wait_for_event(leader, f"{removed.name} became unreachable")
+        call_v3(leader, "cluster/member/remove", ID=removed_id)
+        wait_for_event(leader, "was removed")
+        for member in (leader, other, new):
+            member.stop()
+            member.start()
+            member.wait_ready()
+            wait_for_event(member, "was removed")
+        opened = visit(leader.url, "#/cluster?last=1d")
+        page, events = opened.page, events_of(opened.page).locator("span")
+        for text in (
+            "m4 was added to the cluster as a learner.",
+            "m4 was promoted to a voting member.",
+            f"{removed.name} became unreachable.",
+            f"{removed.name}, a voting member, was removed from the cluster.",
+        ):
+            expect(events.filter(has_text=text)).to_have_count(1)
+        row = page.locator(".plot").filter(has_text="removed")
+        expect(row.locator("b")).to_have_text(removed.name)
+        expect(row.locator(".gone")).to_have_count(1)
+        until(
+            lambda: (
+                events.all_text_contents()
+                == [it["text"] for it in api(leader, "cluster?from=1")["events"]]
+            )
+        )
+        assert not opened.accessibility()
+        page.set_viewport_size({"width": 390, "height": 740})
+        rows = page.get_by_role("region", name="Members").get_by_role("row")
+        assert rows.last.bounding_box()["height"] < 40
+        page.goto("about:blank")
     finally:
         kill_all([new])

@@ -70,9 +70,38 @@ def test_ui_shows_member_loss_quorum_loss_and_recovery(visit, members):
     opened.go("#/v3/config")
     expect(page.locator("main#keys .lines")).to_have_text("also kept")
     expect(page.locator(".freshness")).to_contain_text("No leader")
+    expect(page.locator(".health")).to_have_text("No leader")
+    for screen in ("Events", "Clients", "Leases"):
+        page.get_by_role("link", name=screen, exact=True).click()
+        expect(page.locator(".other-members a")).to_have_count(2)
 
     for item in (leader, other):
         item.start()
+    expect(page.locator(".health")).to_have_text("3 of 3 healthy")
+
+
+def test_watch_without_a_leader_is_not_reported_as_a_silent_member(visit, members):
+    """A member without a leader sends no heartbeats."""
+    shown, *others = members
+    page = visit(shown.url).page
+    page.clock.install()
+    kill_all(others)
+    try:
+        page.goto(f"{shown.url}/ui/#/leases")
+        with page.expect_response("**/v3/watch"):
+            page.reload()
+        expect(page.locator(".no-leader")).to_be_visible()
+        watches = []
+        page.on("request", lambda it: "v3/watch" in it.url and watches.append(it))
+        for _ in range(4):
+            page.clock.fast_forward(6000)
+            wait_for_status_polls(page, 1)
+        wait_for_status_polls(page, 2)
+        assert not watches
+        expect(page.get_by_role("alert")).to_have_count(0)
+    finally:
+        for member in others:
+            member.start()
     expect(page.locator(".health")).to_have_text("3 of 3 healthy")
 
 

@@ -1,26 +1,25 @@
-"""Describes elections, outages, snapshots and other cluster events for the web UI."""
+"""
+Describes the timeline as a list of cluster events for the web UI.
 
+Each note is an event, and so is each difference between two consecutive periods.
+"""
+
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
-from math import inf
+from operator import attrgetter
 from typing import Final
 
 import attrs
 
-from kvd.features.ui.member_history import (
-    MILESTONES,
+from kvd.features.ui.timeline import (
+    GAP_MS,
+    ClusterView,
     Incident,
-    IncidentRecord,
-    PeerState,
-    PeerStateInterval,
-)
-from kvd.features.ui.member_report import MemberReport
-from kvd.features.ui.metric_rings import SampledMetric, Samples
-from kvd.features.ui.state_history import (
-    START_MS,
-    LeadershipPeriod,
-    MemberState,
-    StateSpan,
+    ListedMember,
+    MemberKind,
+    Note,
+    Period,
 )
 from kvd.health.formatting import (
     format_seconds,
@@ -29,21 +28,30 @@ from kvd.health.formatting import (
     pluralize,
 )
 
-NEAR_MS: Final = 15_000
-"""
-A slow fsync or event-loop stall is reported as the cause of a cluster event only if it
-occurred within this many ms of the event.
-"""
 TOGETHER_MS: Final = 60_000
 """Snapshots by several members within this time are reported as one event."""
-SLOW_MS: Final = 500
-"""An fsync or event-loop stall this long may explain a loss of leadership."""
-GAP_MS: Final = 500
-"""
-An election event mentions the time without a leader only if it is at least this long.
-"""
-TOGETHER_LINKS_MS: Final = 3_000
-"""Members notice the same change of the network within this time of each other."""
+UNDATED_MS: Final = 10_000
+"""After this long without a record, the time of a change counts as unknown."""
+
+_NOTE_TEXTS: Final = {
+    Incident.NO_VOTES: "{name} is campaigning but receives no votes.",
+    Incident.DEPOSED_BY_FSYNC: "{name} lost leadership: an fsync took {duration}.",
+    Incident.DEPOSED_BY_STALL: (
+        "{name} lost leadership: its event loop stalled for {duration}."
+    ),
+    Incident.LOW_SPACE: (
+        "{name} is rejecting writes: only {size} of disk space is free."
+    ),
+    Incident.SPACE_RECOVERED: "{name} has enough disk space again.",
+    Incident.RECONNECTED: "{name} is catching up, {entries} behind.",
+    Incident.CAUGHT_UP: "{name} has caught up.",
+    Incident.DATA_SET_ASIDE: "{name} moved its unusable data aside, and rejoined.",
+}
+_KIND_CHANGES: Final = {
+    MemberKind.VOTER: "was promoted to a voting member",
+    MemberKind.LEARNER: "was demoted to a learner",
+    MemberKind.READ_REPLICA: "became a read replica",
+}
 
 
 @attrs.frozen
@@ -52,244 +60,128 @@ class ClusterEvent:
     A cluster event, described in one sentence.
 
     :ivar time: milliseconds since the epoch.
-    :ivar kind: selects the icon in the web UI.
     """
 
     time: int
     text: str
-    kind: str
+
+
+class MemberNames(dict[int, str]):
+    """The latest name of each current or former member, or else its ID."""
+
+    def __init__(self, periods: Iterable[Period], current: Mapping[int, str]) -> None:
+        for period in periods:
+            self.update((it.member_id, it.name) for it in period.view.members)
+        self.update(current)
+
+    def __missing__(self, member_id: int) -> str:
+        return f"{member_id:x}"
 
 
 def build_cluster_events(
-    *,
-    names: Mapping[int, str],
-    former: Mapping[int, str],
-    leaderships: Sequence[LeadershipPeriod],
-    state_histories: Mapping[int, Sequence[StateSpan]],
-    notes: Iterable[IncidentRecord],
+    periods: Sequence[Period], notes: Sequence[Note], names: MemberNames
 ) -> list[ClusterEvent]:
-    """
-    Build the list of cluster events from the members' histories, oldest first.
-
-    :param names: the names of the current members, by ID.
-    :param former: the names of recently removed members, by ID.
-    """
-    ordered = _without_repeated_milestones(notes)
-    noted = [note for note in ordered if note.member_id in names]
-    all_names = {**former, **names}
-    found = [*_election_events(all_names, leaderships), *_snapshot_events(names, noted)]
-    for member_id, history in state_histories.items():
-        own = [note for note in noted if note.member_id == member_id]
-        found += _reachability_events(names[member_id], history, own)
-    for note in ordered:
-        is_listed = note.member_id in names or note.incident in MILESTONES
-        if is_listed and note.incident in _INCIDENT_MESSAGES:
-            kind, text = _INCIDENT_MESSAGES[note.incident]
-            name = all_names.get(note.member_id, f"{note.member_id:x}")
-            message = text.format(name, format_size(note.number))
-            found.append(ClusterEvent(note.time, message, kind))
-    return sorted(found, key=lambda event: event.time)
+    """Describe the periods and notes of a timeline. All three are oldest first."""
+    events = [*_election_events(periods, notes, names), *_snapshot_events(notes, names)]
+    for before, after in pairwise(periods):
+        when = " by this time" if after.begin - before.end >= UNDATED_MS else ""
+        events += (
+            ClusterEvent(after.begin, f"{text}{when}.")
+            for text in _describe_changes(before.view, after.view, names)
+        )
+    for note in notes:
+        if template := _NOTE_TEXTS.get(note.incident):
+            text = template.format(
+                name=names[note.member_id],
+                duration=format_seconds(note.number / 1000),
+                size=format_size(note.number),
+                entries=pluralize(note.number, "entry"),
+            )
+            events.append(ClusterEvent(note.time, text))
+    return sorted(events, key=attrgetter("time"))
 
 
-def _without_repeated_milestones(
-    notes: Iterable[IncidentRecord],
-) -> list[IncidentRecord]:
-    """Order the notes by time, and keep only the earliest record of each milestone."""
-    earliest: dict[object, IncidentRecord] = {}
-    for note in sorted(notes, key=lambda note: note.time):
-        key = note.identity if note.incident in MILESTONES else note
-        earliest.setdefault(key, note)
-    return list(earliest.values())
+def _describe_changes(
+    before: ClusterView, after: ClusterView, names: MemberNames
+) -> Iterator[str]:
+    earlier = {member.member_id: member for member in before.members}
+    listed = {member.member_id for member in after.members}
+    for member in after.members:
+        for change in _member_changes(earlier.get(member.member_id), member):
+            yield f"{names[member.member_id]} {change}"
+    for member_id in sorted(earlier.keys() - listed):
+        kind = earlier[member_id].kind
+        yield f"{names[member_id]}, a {kind}, was removed from the cluster"
+    for member_id in sorted((before.unreachable ^ after.unreachable) & listed):
+        is_lost = member_id in after.unreachable
+        change = "became unreachable" if is_lost else "is reachable again"
+        yield f"{names[member_id]} {change}"
+    for link in sorted(before.cut_links ^ after.cut_links):
+        if listed.issuperset(link):
+            pair = join_names(sorted(names[member_id] for member_id in link))
+            is_cut = link in after.cut_links
+            change = (
+                "could not reach each other" if is_cut else "reached each other again"
+            )
+            yield f"{pair} {change}"
+    if after.is_full and not before.is_full:
+        yield "The store reached its quota, and began to reject writes that add data"
+    if before.is_full and not after.is_full:
+        yield "The store is below its quota again"
 
 
-_INCIDENT_MESSAGES: Final = {
-    Incident.LOW_SPACE: (
-        "disk-space",
-        "{0} is rejecting writes: only {1} of disk space is free.",
-    ),
-    Incident.SPACE_RECOVERED: ("disk-space", "{0} has enough disk space again."),
-    Incident.NO_VOTES: ("votes", "{0} is campaigning but receives no votes."),
-    Incident.CAUGHT_UP: ("back", "{0} has caught up."),
-    Incident.DATA_SET_ASIDE: (
-        "lost",
-        "{0} moved its unusable data aside, and rejoined.",
-    ),
-    Incident.ADDED: ("back", "{0} was added to the cluster."),
-    Incident.JOINED: ("back", "{0} joined the cluster."),
-    Incident.REMOVED: ("lost", "{0} was removed from the cluster."),
-    Incident.PROMOTED: ("back", "{0} was promoted to a voting member."),
-    Incident.DEMOTED: ("lost", "{0} was demoted to a learner."),
-}
-"""
-The icon and the message that the web UI shows for each kind of recorded event, such as
-low disk space.
-
-The template's arguments are a member name and a size.
-"""
+def _member_changes(old: ListedMember | None, new: ListedMember) -> Iterator[str]:
+    if old is None:
+        yield f"was added to the cluster as a {new.kind}"
+        old = new._replace(has_run=False)
+    if new.has_run and not old.has_run:
+        yield "joined the cluster"
+    elif new.name != old.name and old.has_run:
+        yield f"was renamed from {old.name} to {new.name}"
+    if new.kind != old.kind:
+        yield _KIND_CHANGES[new.kind]
+    if new.peer_urls != old.peer_urls:
+        yield f"moved to the peer URL {new.peer_urls}"
 
 
 def _election_events(
-    names: Mapping[int, str], leaderships: Sequence[LeadershipPeriod]
-) -> Iterable[ClusterEvent]:
-    before: LeadershipPeriod | None = None
-    for leadership in leaderships:
-        name = names.get(leadership.member_id, f"{leadership.member_id:x}")
-        is_end_known = before is not None and before.end > before.begin
-        gap = leadership.begin - before.end if before and is_end_known else 0
-        without = (
-            f", after {format_seconds(gap / 1000)} without a leader"
-            if gap >= GAP_MS
-            else ""
-        )
-        text = f"{name} became leader in term {leadership.term}{without}."
-        if not leadership.is_begin_known:
-            text = f"{name} had become leader in term {leadership.term} by this time."
-        yield ClusterEvent(leadership.begin, text, "election")
-        before = leadership
-
-
-def explain_lost_leadership(
-    names: Mapping[int, str],
-    leaderships: Sequence[LeadershipPeriod],
-    samples: Mapping[int, Samples],
+    periods: Sequence[Period], notes: Iterable[Note], names: MemberNames
 ) -> Iterator[ClusterEvent]:
-    """
-    Yield a cluster event for each leader that lost leadership around the time of a slow
-    fsync or an event-loop stall, naming that as the cause.
-    """
-    for leadership in leaderships[:-1]:
-        own = samples.get(leadership.member_id)
-        if own is None or leadership.member_id not in names:
+    """Yield each election. Its time is known only if the leader wrote it down."""
+    terms = set()
+    elected_at = 0
+    for note in notes:
+        if note.incident is not Incident.ELECTED:
             continue
-        for metric, why in _REASONS.items():
-            duration_ms = _longest_stall_or_fsync_near(leadership.end, own, metric)
-            if duration_ms >= SLOW_MS:
-                text = why.format(
-                    names[leadership.member_id], format_seconds(duration_ms / 1000)
+        text = f"{names[note.member_id]} became leader in term {note.number}"
+        if earlier := bisect_left(periods, note.time, key=attrgetter("begin")):
+            gap_ms = note.time - max(periods[earlier - 1].end, elected_at)
+            if gap_ms >= GAP_MS:
+                text += (
+                    f", after up to {format_seconds(gap_ms / 1000)} without a leader"
                 )
-                yield ClusterEvent(leadership.end, text, "lost")
-                break
-
-
-_REASONS: Final = {
-    SampledMetric.SYNC_MS: "{0} lost leadership: an fsync took {1}.",
-    SampledMetric.LOOP_MS: "{0} lost leadership: its event loop stalled for {1}.",
-}
-
-
-def _longest_stall_or_fsync_near(
-    time: int, samples: Samples, metric: SampledMetric
-) -> float:
-    """Return the longest fsync or event-loop stall around ``time``, in ms."""
-    step_ms = samples.step_seconds * 1000
-    slowest = 0.0
-    for slot, duration_ms in enumerate(samples.values_of(metric), samples.first):
-        # A metric sample tells only in which interval a slow fsync or stall ended, so
-        # assume that it could have ended at any time in that interval.
-        end = (slot + 1) * step_ms
-        if (
-            duration_ms > slowest
-            and end - step_ms - duration_ms - NEAR_MS <= time <= end + NEAR_MS
-        ):
-            slowest = duration_ms
-    return slowest
-
-
-def _reachability_events(
-    name: str, history: Sequence[StateSpan], notes: Sequence[IncidentRecord]
-) -> Iterator[ClusterEvent]:
-    """
-    Yield the outages of one member. Its absence before it joined is none.
-
-    :param notes: the incidents of that member.
-    """
-    joined = (note.time for note in notes if note.incident is Incident.JOINED)
-    first_outage_at = min(joined, default=0) + TOGETHER_LINKS_MS
-    for before, span in pairwise(history):
-        if span.state is MemberState.UNREACHABLE and span.begin > first_outage_at:
-            yield ClusterEvent(span.begin, f"{name} became unreachable.", "lost")
-        elif before.state is MemberState.UNREACHABLE and span.begin > first_outage_at:
-            behind = [
-                f", {pluralize(note.number, 'entry')} behind"
-                for note in notes
-                if note.incident is Incident.RECONNECTED
-                and abs(note.time - span.begin) <= NEAR_MS
-            ]
-            change = (
-                "became reachable" if before is history[0] else "is reachable again"
-            )
-            yield ClusterEvent(
-                span.begin, f"{name} {change}{''.join(behind[:1])}.", "back"
-            )
-
-
-def describe_cut_links(
-    names: Mapping[int, str],
-    reports: Mapping[int, MemberReport],
-    state_histories: Mapping[int, Sequence[StateSpan]],
-) -> Iterator[ClusterEvent]:
-    """
-    Yield the partitions that left every member connected to some other.
-
-    A member that was cut off from all others has events of its own.
-    """
-
-    def was_unreachable(member_id: int, begin: int, end: int) -> bool:
-        return any(
-            span.state is MemberState.UNREACHABLE
-            and span.begin - TOGETHER_LINKS_MS < end
-            and span.end + TOGETHER_LINKS_MS > begin
-            for span in state_histories[member_id]
-        )
-
-    cuts: dict[tuple[int, int], list[PeerStateInterval]] = {}
-    for member_id in reports.keys() & names.keys():
-        report = reports[member_id]
-        for span in report.spans:
-            end = report.now if span.end is None else span.end
-            if (
-                span.view is PeerState.DISCONNECTED
-                and span.member_id in names
-                and end - span.begin >= TOGETHER_LINKS_MS
-                and end >= report.began + START_MS
-                and not was_unreachable(member_id, span.begin, end)
-                and not was_unreachable(span.member_id, span.begin, end)
-            ):
-                one, other = sorted((member_id, span.member_id), key=names.__getitem__)
-                cuts.setdefault((one, other), []).append(span)
-    for (one, other), spans in cuts.items():
-        yield from _link_events(f"{names[one]} and {names[other]}", spans)
-
-
-def _link_events(
-    pair: str, spans: Iterable[PeerStateInterval]
-) -> Iterator[ClusterEvent]:
-    """Yield the events of one link, whose cuts both of its ends may have recorded."""
-    reported_until = -inf
-    for span in sorted(spans, key=lambda span: span.begin):
-        if span.begin < reported_until:
-            continue
-        yield ClusterEvent(span.begin, f"{pair} could not reach each other.", "lost")
-        if span.end is not None:
-            yield ClusterEvent(span.end, f"{pair} reached each other again.", "back")
-        reported_until = inf if span.end is None else span.end
+        yield ClusterEvent(note.time, f"{text}.")
+        terms.add(note.number)
+        elected_at = note.time
+    for period in periods:
+        name, term = names[period.view.leader], period.view.term
+        if term not in terms:
+            terms.add(term)
+            text = f"{name} became leader in term {term} by this time."
+            yield ClusterEvent(period.begin, text)
 
 
 def _snapshot_events(
-    names: Mapping[int, str], notes: Iterable[IncidentRecord]
-) -> Iterable[ClusterEvent]:
-    """
-    Yield snapshot events, merging snapshots that members wrote at about the same time.
-    """
-    together: list[IncidentRecord] = []
-    written = [grouped for grouped in notes if grouped.incident is Incident.SNAPSHOT]
-    for number, note in enumerate(written):
-        together.append(note)
-        following = written[number + 1 : number + 2]
-        if following and following[0].time - together[0].time <= TOGETHER_MS:
-            continue
-        wrote = sorted({names[grouped.member_id] for grouped in together})
-        who = "All members" if len(wrote) == len(names) > 1 else join_names(wrote)
-        text = f"{who} wrote a snapshot of {format_size(note.number)}."
-        yield ClusterEvent(note.time, text, "snapshot")
-        together = []
+    notes: Iterable[Note], names: MemberNames
+) -> Iterator[ClusterEvent]:
+    """Yield one event for the snapshots that members wrote at about the same time."""
+    groups: list[list[Note]] = []
+    for note in notes:
+        if note.incident is Incident.SNAPSHOT:
+            if not groups or note.time - groups[-1][0].time > TOGETHER_MS:
+                groups.append([])
+            groups[-1].append(note)
+    for group in groups:
+        who = join_names(sorted({names[note.member_id] for note in group}))
+        size = format_size(group[-1].number)
+        yield ClusterEvent(group[0].time, f"{who} wrote a snapshot of {size}.")

@@ -2,7 +2,7 @@
 The web UI's ``cluster`` endpoint: health, member state history, metrics and events.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from kvd.base.class_logger import ClassLogger
 from kvd.base.completion import completion_of
 from kvd.base.process.logs import version_string
-from kvd.features.ui.cluster_events import explain_lost_leadership
+from kvd.features.ui.cluster_events import MemberNames, build_cluster_events
 from kvd.features.ui.cluster_survey import (
     CACHE_SECONDS,
     ClusterSurvey,
@@ -24,7 +24,13 @@ from kvd.features.ui.local_report import LocalReportBuilder
 from kvd.features.ui.metric_rings import SampleWindow
 from kvd.features.ui.overview import ClusterOverview
 from kvd.features.ui.series import build_chart_series, choose_sample_window
-from kvd.features.ui.state_history import clip_state_history
+from kvd.features.ui.state_history import (
+    StateSpan,
+    build_state_histories,
+    clip_state_history,
+)
+from kvd.features.ui.timeline import Incident, Note, Period
+from kvd.features.ui.timeline_witness import TimelineWitness
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.health.findings import Finding, Level, warning
 from kvd.health.formatting import capitalize_sentence
@@ -41,7 +47,7 @@ SURVEY_SECONDS: Final = 5.0
 """Maximum interval between polls of the members while the web UI is open."""
 BASELINE_AGE_SECONDS: Final = 60.0
 """Maximum period over which the round-trip times between members are averaged."""
-CLUSTER_EVENTS_MAX: Final = 50
+RECENT_MS_MIN: Final = 60_000
 ELECTION_TIMEOUTS: Final = 4
 """A normal election, with one split vote, takes at most this many election timeouts."""
 _STATES: Final = {
@@ -63,6 +69,7 @@ class ClusterPage:
     _keys: KeyCounter
     _own: LocalReportBuilder
     _survey: ClusterSurvey
+    _timeline: TimelineWitness
     _before: tuple[float, Mapping[int, MemberStatusResponse]] = attrs.field(
         init=False, default=(float("-inf"), {})
     )
@@ -72,10 +79,16 @@ class ClusterPage:
     async def describe_cluster(self, query: Query) -> EndpointResult:
         """
         Describe the cluster between ``from`` and ``to``, by default the last hour.
+
+        ``last`` is a length in milliseconds that replaces ``from``. That range starts
+        no earlier than the oldest record.
         """
         now = self._member.now_ms
         end = min(query.int_param("to", now), now)
         begin = min(query.int_param("from", end - HOUR_MS), end)
+        if length_ms := query.int_param("last", 0):
+            oldest = min(self._oldest_record_time(), end - RECENT_MS_MIN)
+            begin = max(end - length_ms, oldest)
         window = choose_sample_window(begin, end, now=now)
         responses = await self._survey.poll_members(window)
         overview = self._build_overview(responses)
@@ -84,12 +97,10 @@ class ClusterPage:
         health = overview.health_summary()
         own = overview.reports[self._member.node.member_id]
         samples = {id_: item.samples for id_, item in responses.items() if item.samples}
-        events = [
-            *overview.cluster_events(),
-            *explain_lost_leadership(overview.names, overview.leaderships, samples),
-        ]
-        events = [item for item in events if begin <= item.time <= end]
-        events = sorted(events, key=lambda item: item.time)[::-1]
+        periods, notes = self._timeline.read()
+        names = MemberNames(periods, overview.names)
+        histories = build_state_histories(periods, overview.names, overview.now)
+        events = build_cluster_events(periods, notes, names)
         return {
             "now": overview.now,
             "from": begin,
@@ -101,9 +112,11 @@ class ClusterPage:
                 "failure_tolerance": health.failure_tolerance,
                 "since": overview.leaderless_since,
             },
-            "leader": overview.leader_json(),
-            "members": overview.member_table_rows(),
-            "state_histories": _member_state_histories_json(overview, begin, end),
+            "leader": _leader_json(overview, notes),
+            "members": _member_rows_json(overview, histories),
+            "state_histories": list(
+                _state_histories_json(overview, names, histories, begin, end)
+            ),
             "series": build_chart_series(window, samples, overview.names),
             "findings": [
                 {
@@ -114,9 +127,13 @@ class ClusterPage:
                     ),
                     "text": capitalize_sentence(item.advice),
                 }
-                for item in _findings_to_show(overview, health)
+                for item in _findings_to_show(overview, health, periods)
             ],
-            "events": [attrs.asdict(item) for item in events[:CLUSTER_EVENTS_MAX]],
+            "events": [
+                attrs.asdict(item)
+                for item in reversed(events)
+                if begin <= item.time <= end
+            ],
             "cluster": {
                 "id": f"{self._member.node.cluster_id:x}",
                 "keys": self._keys.count(),
@@ -131,6 +148,18 @@ class ClusterPage:
                 "etcd_version": self._member.config.reported_etcd_version,
             },
         }
+
+    def _oldest_record_time(self) -> int:
+        """Return when the timeline or the metrics of the oldest member start."""
+        periods, notes = self._timeline.read()
+        return min(
+            [
+                self._own.began,
+                *(period.begin for period in periods[:1]),
+                *(note.time for note in notes[:1]),
+                *(report.began for report in self._survey.known.values()),
+            ]
+        )
 
     # -- Live updates ------------------------------------------------------------------
 
@@ -211,14 +240,13 @@ class ClusterPage:
             before=self._before[_RESPONSES],
             known=self._survey.known,
             now=self._member.now_ms,
-            former=self._member.cluster.former,
-            resumed_seconds=self._own.resumed_seconds,
+            durations=self._own.durations,
             election_seconds=max(ELECTION_SECONDS, ELECTION_TIMEOUTS * timeout_seconds),
         )
 
 
 def _findings_to_show(
-    cluster: ClusterOverview, summary: HealthSummary
+    cluster: ClusterOverview, summary: HealthSummary, periods: Sequence[Period]
 ) -> list[Finding]:
     """Return the problems and then the warnings that add to the health summary."""
     findings = [
@@ -233,17 +261,19 @@ def _findings_to_show(
         findings = [found for found in causes if found.about != "links"]
     elif summary.failure_tolerance < 0:
         quorum = [found for found in findings if found.about == "quorum"]
-        findings = [*quorum, *_last_leader_hint(cluster), *causes]
+        findings = [*quorum, *_last_leader_hint(cluster, periods), *causes]
     return sorted(findings, key=lambda found: found.level is not Level.PROBLEM)
 
 
-def _last_leader_hint(cluster: ClusterOverview) -> Iterator[Finding]:
+def _last_leader_hint(
+    cluster: ClusterOverview, periods: Sequence[Period]
+) -> Iterator[Finding]:
     """Name the last leader if it is unreachable, which only a member remembers."""
-    leader = cluster.last_leader_if_unreachable()
-    if leader is not None:
+    leader = periods[-1].view.leader if periods else 0
+    if leader in cluster.names and not cluster.is_reachable(leader):
         yield warning(
             "leader",
-            f"{leader} was the last known leader",
+            f"{cluster.names[leader]} was the last known leader",
             "if it is down, it probably has the newest data, and the end of its server "
             "log may say why it stopped",
         )
@@ -266,22 +296,50 @@ def _backup_status_json(overview: ClusterOverview) -> dict[str, float] | None:
     return {"lag": min(lags), "last": max(times, default=0)} if lags else None
 
 
-def _member_state_histories_json(
-    overview: ClusterOverview, begin: int, end: int
+def _leader_json(
+    overview: ClusterOverview, notes: Sequence[Note]
+) -> dict[str, object] | None:
+    """Describe the leader, with the time of its election if that is known."""
+    leader = overview.leader_json()
+    elections = {it.number: it.time for it in notes if it.incident is Incident.ELECTED}
+    return leader and {**leader, "since": elections.get(overview.term)}
+
+
+def _member_rows_json(
+    overview: ClusterOverview, histories: Mapping[int, Sequence[StateSpan]]
 ) -> list[dict[str, object]]:
-    return [
-        {
-            "id": f"{member_id:x}",
-            "name": overview.names[member_id],
-            "spans": [
-                {
-                    "from": span.begin,
-                    "to": span.end,
-                    "state": span.state.value,
-                    "term": span.term,
-                }
-                for span in clip_state_history(history, begin, end)
-            ],
-        }
-        for member_id, history in overview.state_histories.items()
-    ]
+    """Return the table of members, with the start of each state that is on record."""
+    rows = overview.member_table_rows()
+    for record, row in zip(overview.records, rows, strict=True):
+        last = histories[record.member_id][-1:]
+        if last and last[0].state.value == row["state"]:
+            row["since"] = last[0].begin
+    return rows
+
+
+def _state_histories_json(
+    overview: ClusterOverview,
+    names: MemberNames,
+    histories: Mapping[int, Sequence[StateSpan]],
+    begin: int,
+    end: int,
+) -> Iterator[dict[str, object]]:
+    """Yield the rows of the current members, and of the former ones in this range."""
+    for member_id, history in histories.items():
+        spans = [
+            {
+                "from": span.begin,
+                "to": span.end,
+                "state": span.state.value,
+                "term": span.term,
+            }
+            for span in clip_state_history(history, begin, end)
+        ]
+        is_former = member_id not in overview.names
+        if spans or not is_former:
+            yield {
+                "id": f"{member_id:x}",
+                "name": names[member_id],
+                "is_former": is_former,
+                "spans": spans,
+            }

@@ -11,6 +11,7 @@ from kvd.base.process.logs import version_string
 from kvd.features.ui.member_report import MemberReport
 from kvd.features.ui.metric_rings import SampledMetric, SampleWindow
 from kvd.features.ui.metric_sampler import MetricSampler
+from kvd.features.ui.overview import OwnDurations
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.frontend.admin.status import ALARMS
 from kvd.health.observations import Metrics
@@ -36,9 +37,14 @@ class LocalReportBuilder:
         return self._build_report(self._metrics(), resident_bytes())
 
     @property
-    def resumed_seconds(self) -> float:
-        """The time since this process was last paused."""
-        return self._sampler.resumed_seconds
+    def began(self) -> int:
+        """This member's start time, in milliseconds since the epoch."""
+        return self._sampler.began
+
+    @property
+    def durations(self) -> OwnDurations:
+        """How long ago this member's own situation last changed."""
+        return self._sampler.durations
 
     def build_brief_report(self, last: MemberReport | None) -> MemberReport:
         """
@@ -71,7 +77,7 @@ class LocalReportBuilder:
         serves = bool(status.leader) and not self._member.node.is_stalled
         return MemberReport(
             now=now,
-            began=self._sampler.history.began,
+            began=self._sampler.began,
             # etcd spells Raft roles without a hyphen.
             state=raft.role.value.replace("-", ""),
             leader=f"{status.leader:x}" if status.leader else "",
@@ -86,8 +92,6 @@ class LocalReportBuilder:
             memory=memory,
             sync_ms=self._median_fsync_ms(now // 1000),
             metrics=metrics,
-            spans=self._sampler.history.state_intervals,
-            notes=self._sampler.history.incidents,
         )
 
     def _median_fsync_ms(self, second: int) -> float | None:

@@ -8,7 +8,7 @@ from twisted.logger import capturedLogs, formatEvent
 from kvd.config import Config
 from kvd.errors import StorageError
 from kvd.features.autopilot.archives import StartupArchives
-from kvd.features.ui.member_history import Incident
+from kvd.features.ui.timeline import Incident
 from kvd.replica.storage.segments import segment_name
 from kvd.store.membership.members import derive_member_id
 from tests.simulator.autopilot.bugs import BUGS
@@ -303,7 +303,7 @@ def test_web_ui_shows_that_a_member_moved_its_corrupt_data_aside():
     machine.options = {"ui": Config().ui}
     machine.corrupt_wal()
     assert cluster.settle()
-    incidents = machine.parts.web_ui._metric_sampler.history.incidents
+    _, incidents = machine.parts.web_ui.timeline.read()
     assert incidents[0].incident is Incident.DATA_SET_ASIDE
     assert incidents[0].member_id == machine.parts.identity.member_id
 

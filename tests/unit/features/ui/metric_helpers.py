@@ -1,5 +1,7 @@
 """Test helper: an in-memory cluster whose members run the web UI's metric sampling."""
 
+from itertools import product
+
 from twisted.internet.defer import Deferred
 
 from kvd.base.histogram import Peak
@@ -7,10 +9,13 @@ from kvd.config import Config
 from kvd.features.ui.endpoints import Query
 from kvd.features.ui.service import WebUi
 from kvd.frontend.admin.member_context import MemberContext
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
+from kvd.store.membership.codec import encode_record
+from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.support.admission import admission_control
-from tests.unit.replica.node.fakes import FakeCluster
+from tests.unit.replica.node.fakes import FakeCluster, FakeMember
 
 START_SECONDS = 1_700_000_000
 
@@ -73,6 +78,30 @@ class UiCluster:
     def restart(self, member_id):
         self.cluster[member_id].start()
         self.open(member_id)
+
+    def cut(self, side, other_side):
+        """Cut the links between two groups of member IDs."""
+        for one, other in product(side, other_side):
+            self.cluster.network.cut |= {(one, other), (other, one)}
+
+    def heal(self):
+        self.cluster.network.cut.clear()
+
+    def change(self, kind, member_id, context=b""):
+        """Commit a change of the member list."""
+        change = ConfigChange(kind, member_id, context)
+        proposed = self.cluster.leader.node.config_changes.propose(change)
+        result = self.cluster.result(proposed)
+        assert not isinstance(result, Exception), result
+
+    def add_learner(self, member_id):
+        """Add a learner that is not promoted automatically. ``restart`` starts it."""
+        url = f"http://peer-{member_id}:2380"
+        record = MemberRecord(member_id, "", (url,), (), stays_learner=True)
+        self.change(ConfigChangeKind.ADD_LEARNER, member_id, encode_record(record))
+        new = FakeMember(self.cluster, member_id)
+        new.remotes = self.cluster.leader.cluster.members()
+        self.cluster.network.members[member_id] = new
 
     def write(self, count=1):
         leader = self.cluster.leader.node

@@ -1,20 +1,12 @@
 """What the web UI says during and after partitions and restarts."""
 
-from itertools import product
+import pytest
 
-from twisted.internet.defer import succeed
-
-from kvd.features.ui.member_history import (
-    MILESTONES_MAX,
-    Incident,
-    IncidentRecord,
-    MemberHistory,
-)
-from kvd.features.ui.milestones import ATTEMPTS_MAX
-from kvd.features.ui.state_history import merge_leaderships
+from kvd.features.ui.timeline import Incident
 from kvd.health.quorum import RESTORE_QUORUM
+from kvd.store.mvcc.alarms import NO_SPACE
+from kvd.store.protobuf.messages import AlarmRequest, Request
 from tests.unit.features.ui.metric_helpers import UiCluster
-from tests.unit.features.ui.reports import LEADS, report
 
 
 def settled(count=3, **options):
@@ -26,13 +18,12 @@ def settled(count=3, **options):
 
 
 def partition(pages, side, other_side):
-    for one, other in product(side, other_side):
-        pages.cluster.network.cut |= {(one, other), (other, one)}
+    pages.cut(side, other_side)
     pages.cluster.run(20)
 
 
 def heal(pages):
-    pages.cluster.network.cut.clear()
+    pages.heal()
     pages.cluster.run(10)
 
 
@@ -100,30 +91,115 @@ def test_election_keeps_its_time_through_a_rolling_restart():
     assert events(pages, leader, "leader in term")[0] == election
 
 
-def test_time_of_an_election_is_unknown_to_a_member_that_started_later():
-    (found,) = merge_leaderships({2: report((LEADS, 1, 6, 59, None), began=60)})
-    assert not found.is_begin_known
+def states(pages, member_id, of):
+    rows = pages.get_cluster_page(member_id, last=3_600_000)["state_histories"]
+    return [
+        it["state"] for row in rows if row["name"] == f"m{of}" for it in row["spans"]
+    ]
 
 
-def test_leader_that_sends_no_report_is_asked_only_a_few_times():
+def test_time_without_a_quorum_has_no_record_and_no_outage():
+    pages, leader, followers = settled()
+    pages.cut(followers[:1], followers[1:])
+    partition(pages, [leader], followers)
+    assert states(pages, leader, of=followers[0])[-2:] == ["follower", "no record"]
+    heal(pages)
+    for member_id in pages.pages:
+        assert texts(pages, member_id, "reach") == []
+
+
+def test_cut_link_stays_cut_through_a_change_of_leader():
+    pages, leader, followers = settled(5)
+    partition(pages, followers[:1], followers[1:2])
+    transfer = pages.cluster[leader].node.leadership.transfer(followers[2])
+    pages.cluster.result(transfer)
+    pages.cluster.run(10)
+    assert pages.cluster.leader.member_id == followers[2]
+    assert len(texts(pages, leader, "reach")) == 1
+
+
+def test_event_survives_a_leader_that_stops_as_soon_as_it_shows_it():
+    pages, leader, (absent, other) = settled()
+    pages.stop(absent)
+    pages.cluster.run_until(lambda: texts(pages, leader, "unreachable"))
+    pages.cluster.run(0.01)
+    pages.stop(leader)
+    pages.restart(absent)
+    pages.cluster.run(10)
+    assert f"m{absent} became unreachable." in texts(pages, other, "unreachable")
+
+
+def test_followers_keep_the_timeline_while_the_leader_has_none():
+    """The leader's web UI is off, or it runs a release without a timeline."""
+    leader = UiCluster().cluster.leader.member_id
+    pages, same_leader, (witness, other) = settled(older={leader})
+    assert same_leader == leader
+    for absent, present in (other, witness), (witness, other):
+        pages.stop(absent)
+        pages.cluster.run(10)
+        pages.restart(absent)
+        pages.cluster.run(10)
+        assert texts(pages, absent, "reach") == texts(pages, present, "reach")
+    assert texts(pages, witness, "reach") == [
+        f"m{member_id} {change}."
+        for member_id in (other, witness)
+        for change in ("became unreachable", "is reachable again")
+    ]
+    assert states(pages, witness, of=leader)[-1] == "leader"
+
+
+def test_member_that_starts_without_a_quorum_copies_the_timeline():
+    pages, leader, (restarted, *stopped, survivor) = settled(5)
+    for member_id in (leader, restarted, *stopped):
+        pages.stop(member_id)
+    pages.restart(restarted)
+    pages.cluster.run(5)
+    assert texts(pages, restarted, "became leader")
+    assert events(pages, restarted, "leader") == events(pages, survivor, "leader")
+
+
+@pytest.mark.parametrize("step_seconds", [-3600, 3600])
+def test_step_of_the_leaders_clock_changes_no_other_members_past(step_seconds):
+    pages, leader, (absent, other) = settled()
+    before = events(pages, other, "")
+    pages.ahead_seconds[leader] = step_seconds
+    pages.stop(absent)
+    pages.cluster.run(10)
+    assert events(pages, other, "")[:-1] == before
+    for member_id in (leader, other):
+        (outage,) = events(pages, member_id, "unreachable")
+        assert 8000 < pages.now_ns(member_id) // 1_000_000 - outage["time"] <= 10_000
+
+
+def test_reaching_the_quota_is_an_event_and_does_not_hide_the_failure_tolerance():
     pages, leader, (follower, _) = settled()
-    requests = []
 
-    def decline(body):
-        requests.append(body)
-        return succeed(b"")
+    def change_alarm(action):
+        alarm = AlarmRequest(action=action, memberID=leader, alarm=NO_SPACE)
+        body = Request(alarm=alarm).SerializeToString()
+        for web_ui in pages.web_uis.values():
+            web_ui.member.v3.apply(index=1, time_ns=0, body=body)
+        pages.cluster.run(3)
 
-    pages.cluster[leader].node.rpcs.register_peer_rpc("page-report", decline)
+    change_alarm(AlarmRequest.ACTIVATE)
+    health = pages.get_cluster_page(follower)["health"]
+    assert "quota-backend-bytes" in health["title"]
+    assert health["advice"].startswith("The cluster can tolerate 1 failure. ")
+    change_alarm(AlarmRequest.DEACTIVATE)
+    assert texts(pages, follower, "quota") == [
+        "The store reached its quota, and began to reject writes that add data.",
+        "The store is below its quota again.",
+    ]
+
+
+def test_recent_range_has_every_event_and_starts_at_the_oldest_record():
+    pages, leader, (follower, _) = settled()
+    for _ in range(60):
+        pages.web_uis[follower].timeline.note(Incident.CAUGHT_UP)
+        pages.cluster.run(1)
     pages.stop(follower)
-    pages.restart(follower)
-    pages.cluster.run(3 * ATTEMPTS_MAX)
-    assert len(requests) == ATTEMPTS_MAX
-
-
-def test_history_keeps_the_earliest_record_of_its_newest_milestones():
-    history = MemberHistory(0)
-    for term in range(MILESTONES_MAX + 1):
-        for time in (10 * term + 1, 10 * term, 10 * term + 2):
-            history.record_incident(IncidentRecord(time, Incident.ELECTED, 1, term))
-    times = [note.time for note in history.incidents]
-    assert times == [10 * term for term in range(1, MILESTONES_MAX + 1)]
+    pages.cluster.run(3)
+    page = pages.get_cluster_page(leader, last=86_400_000)
+    assert page["events"] == pages.get_cluster_page(leader, from_=1)["events"]
+    assert len(texts(pages, leader, "caught up")) >= 59
+    assert page["from"] == page["events"][-1]["time"]

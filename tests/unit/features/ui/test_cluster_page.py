@@ -176,7 +176,7 @@ def test_member_that_declines_status_requests_is_shown_with_incomplete_status():
     pages = UiCluster(older={3})
     result = pages.get_cluster_page(1)
     assert result["health"]["state"] == "healthy"
-    assert set(past_states(result, "m3")) <= {"unknown", "leader"}
+    assert "unreachable" not in past_states(result, "m3")
     assert states(result)["m3"] in {"follower", "leader"}
     assert titles(result) == [
         "m3 returned an incomplete status: it sent no status report"

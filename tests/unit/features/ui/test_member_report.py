@@ -4,25 +4,16 @@ import json
 import re
 from pathlib import Path
 
-import attrs
 import pytest
 
 from kvd import health
 from kvd.errors import PeerError
-from kvd.features.ui.member_history import Incident, IncidentRecord, PeerStateInterval
 from kvd.features.ui.member_report import METRICS, decode_report, encode_report
-from tests.unit.features.ui.reports import DISCONNECTED, LEADS, NOW, ago, report
-
-NOTE = IncidentRecord(ago(5), Incident.SNAPSHOT, 1, 14)
+from tests.unit.features.ui.reports import NOW, ago, report
 
 
 def known():
-    return report(
-        (LEADS, 1, 7, 60, None),
-        (DISCONNECTED, 3, 0, 60, 50),
-        metrics={("a", (("To", "1f"),)): 1.5},
-        notes=[NOTE],
-    )
+    return report(metrics={("a", (("To", "1f"),)): 1.5})
 
 
 def test_member_report_round_trips_through_json():
@@ -51,15 +42,15 @@ def test_report_keeps_the_format_that_earlier_releases_exchange(sent, leader):
         "notes": [],
     }
     decoded = decode_report(json.dumps(document).encode())
-    assert decoded == report(leader=leader, metrics={("kvd_watches", ()): 2}, notes=[])
+    assert decoded == report(leader=leader, metrics={("kvd_watches", ()): 2})
     assert decoded.watch_count == 2
     assert json.loads(encode_report(decoded)) == document
 
 
-def test_unknown_states_and_incidents_in_a_report_are_ignored():
+def test_fields_of_other_releases_in_a_report_are_ignored():
     document = json.loads(encode_report(known()))
-    document["spans"].append(["dreams", 1, 0, 0, None])
-    document["notes"].append([0, "fell-asleep", 1, 0])
+    document["spans"].append(["missed", 1, 0, 0, None])
+    document["notes"].append([0, "elected", 1, 0])
     document["more"] = 1
     assert decode_report(json.dumps(document).encode()) == known()
 
@@ -90,11 +81,6 @@ def test_non_finite_metric_values_in_a_report_are_dropped():
 def test_report_times_are_shifted_by_the_clock_offset():
     moved = known().adjust_for_clock_offset(2000)
     assert (moved.now, moved.began) == (NOW - 2000, ago(3602))
-    assert moved.spans == [
-        PeerStateInterval(LEADS, 1, 7, ago(62)),
-        PeerStateInterval(DISCONNECTED, 3, 0, ago(62), ago(52)),
-    ]
-    assert moved.notes == [attrs.evolve(NOTE, time=ago(7))]
     assert known().adjust_for_clock_offset(0) == known()
 
 

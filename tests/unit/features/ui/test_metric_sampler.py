@@ -10,7 +10,6 @@ from kvd.base.histogram import Histogram, Peak
 from kvd.features.ui.metric_rings import SampledMetric, SampleWindow
 from kvd.features.ui.metric_sampler import MetricSampler
 from kvd.raft.messages import Configuration, RaftRole
-from kvd.store.membership.members import MemberRecord
 
 NOON = 1_766_188_800
 
@@ -30,13 +29,12 @@ class FakeSampledMember:
         self.snapshots = SimpleNamespace(newest=None, newest_bytes=14)
         self.learners = frozenset({3})
         self.voters = frozenset({1, 2})
-        self.unstarted = frozenset()
-        self.is_ready = True
+        self.noted = []
         self.callbacks = []
         self.v2, self.v3 = self, SimpleNamespace(revision=0)
         self.latencies = [Histogram((1.0,)), Histogram((1.0,))]
         self.sampler = MetricSampler(
-            self, lambda: self.sync, self.lag, lambda: self.latencies
+            self, self, lambda: self.sync, self.lag, lambda: self.latencies
         )
         self.sampler.start()
 
@@ -52,20 +50,11 @@ class FakeSampledMember:
     def now_ms(self):
         return int((NOON + self.clock.seconds()) * 1000)
 
-    # The fake also plays these components.
-    leadership = cluster = property(lambda self: self)
+    # The fake also plays the leadership tracker and the timeline.
+    leadership = property(lambda self: self)
 
-    def members(self):
-        return [
-            MemberRecord(
-                item,
-                "",
-                (),
-                () if item in self.unstarted else ("http://m:1",),
-                learner=item in self.learners,
-            )
-            for item in sorted(self.voters | self.learners)
-        ]
+    def note(self, incident, number=0, *, about=0):
+        self.noted.append((incident.value, about or self.member_id, number))
 
     def on_leader_changed(self, callback):
         self.callbacks.append(callback)
@@ -80,7 +69,6 @@ class FakeSampledMember:
             is_leader=self.role is RaftRole.LEADER,
             connected=self.connected,
             out_of_space=False,
-            ready_to_serve=self.is_ready,
             raft=SimpleNamespace(
                 role=self.role,
                 term=7,
@@ -101,11 +89,7 @@ class FakeSampledMember:
         return read.values_of(metric)[0]
 
     def notes(self):
-        return [
-            (note.incident.value, note.member_id, note.number)
-            for note in self.sampler.history.incidents
-            if note.incident.value != "elected"
-        ]
+        return [note for note in self.noted if note[0] != "elected"]
 
 
 @pytest.fixture
@@ -180,34 +164,6 @@ def test_disconnected_follower_is_not_counted_as_the_slowest(sampled):
     assert sampled.sample(SampledMetric.BEHIND) == 3
 
 
-def test_removal_is_recorded_even_if_it_leaves_no_leader(sampled):
-    sampled.run()
-    sampled.role, sampled.leader, sampled.voters = RaftRole.FOLLOWER, 0, frozenset({1})
-    sampled.run(2)
-    assert sampled.notes() == [("removed", 2, 0)]
-
-
-def test_membership_changes_are_not_recorded_during_log_replay(sampled):
-    sampled.is_ready = False
-    sampled.run()
-    sampled.learners = frozenset({4})
-    sampled.run()
-    sampled.is_ready = True
-    sampled.run(2)
-    assert sampled.notes() == []
-
-
-def test_membership_changes_are_recorded_as_events(sampled):
-    sampled.run()
-    sampled.voters, sampled.learners = frozenset({1, 3}), frozenset({2, 4})
-    sampled.unstarted = frozenset({4})
-    sampled.run(2)
-    assert sampled.notes() == [("added", 4, 0), ("demoted", 2, 0), ("promoted", 3, 0)]
-    sampled.unstarted = frozenset()
-    sampled.run(2)
-    assert sampled.notes()[3:] == [("joined", 4, 0)]
-
-
 def test_each_snapshot_is_recorded_once(sampled):
     sampled.run()
     for index in (10, 10, 20):
@@ -216,17 +172,33 @@ def test_each_snapshot_is_recorded_once(sampled):
     assert sampled.notes() == [("snapshot", 1, 14)] * 2
 
 
-def test_leader_change_is_recorded_immediately(sampled):
-    sampled.run()
-    sampled.clock.advance(0.4)
-    sampled.role, sampled.leader = RaftRole.FOLLOWER, 2
-    sampled.callbacks[0](2)
-    (span,) = (
-        item
-        for item in sampled.sampler.history.state_intervals
-        if item.member_id == 2 and item.term
-    )
-    assert span.begin == NOON * 1000 + 1400
+def test_election_is_recorded_once_by_the_leader(sampled):
+    sampled.callbacks[0](1)
+    sampled.run(3)
+    assert sampled.noted == [("elected", 1, 7)]
+
+
+@pytest.mark.parametrize(
+    ("peak", "seconds", "after_loss", "notes"),
+    [
+        ("sync", 1.9, -2, [("slow-fsync", 1, 1900)]),
+        ("lag", 9, 8, [("stall", 1, 9000)]),
+        ("sync", 0.1, 2, []),
+        ("sync", 1.9, -30, []),
+        ("sync", 1.9, 30, []),
+    ],
+)
+def test_lost_leadership_is_attributed_to_a_slow_fsync_or_a_stall_near_it(
+    sampled, peak, seconds, after_loss, notes
+):
+    for second in range(-40, 40):
+        if second == 0:
+            sampled.role, sampled.leader = RaftRole.FOLLOWER, 2
+            sampled.callbacks[0](2)
+        if second == after_loss:
+            getattr(sampled, peak).observe(seconds)
+        sampled.run()
+    assert sampled.notes() == notes
 
 
 def test_stopped_sampler_leaves_no_timers(sampled):

@@ -1,88 +1,52 @@
-"""Tests for merging the members' observations into state histories."""
+"""Tests for the rows that show each member's states over time."""
 
 from kvd.features.ui.state_history import (
     MemberState,
     StateSpan,
     build_state_histories,
     clip_state_history,
-    merge_leaderships,
 )
-from tests.unit.features.ui.reports import (
-    CONNECTED,
-    DISCONNECTED,
-    LEADS,
-    NOW,
-    ago,
-    report,
-)
+from kvd.features.ui.timeline import MemberKind
+from tests.unit.features.ui.reports import MEMBERS, NOW, ago, listed, period
 
 
-def shown(members, reports):
-    """Return each history as (state, start, end), with times in seconds ago."""
-    found = build_state_histories(members, reports, merge_leaderships(reports))
-    return {
-        member_id: [
-            (item.state.value, (NOW - item.begin) / 1000, (NOW - item.end) / 1000)
-            for item in history
-        ]
-        for member_id, history in found.items()
-    }
-
-
-def test_restarted_member_gets_its_earlier_state_history_from_peers():
-    reports = {
-        1: report((LEADS, 1, 7, 60, None), began=60),
-        2: report(
-            (LEADS, 1, 6, 3600, 90),
-            (DISCONNECTED, 1, 0, 90, 50),
-            (LEADS, 1, 7, 59, None),
-        ),
-    }
-    assert shown({1: False, 2: False}, reports) == {
-        1: [("leader", 3600, 90), ("unreachable", 90, 60), ("leader", 60, 0)],
-        2: [("follower", 3600, 0)],
-    }
-
-
-def test_leaders_period_in_the_state_history_ends_when_the_next_leader_is_elected():
-    slow = report((LEADS, 1, 6, 100, 40), (LEADS, 2, 7, 40, None))
-    quick = report((LEADS, 1, 6, 100, 52), (LEADS, 2, 7, 50, None))
-    first, second = merge_leaderships({3: slow, 4: quick})
-    assert (first.member_id, first.term, first.end) == (1, 6, ago(50))
-    assert (second.member_id, second.begin, second.end) == (2, ago(50), NOW)
-
-
-def test_leaders_period_ends_when_it_stepped_down_even_if_a_follower_was_paused():
-    reports = {1: report((LEADS, 1, 6, 100, 60)), 2: report((LEADS, 1, 6, 100, 20))}
-    assert ("leader", 100, 60) in shown({1: False}, reports)[1]
-
-
-def test_member_is_unreachable_only_while_no_peer_is_connected_to_it():
-    reports = {
-        1: report(
-            (CONNECTED, 3, 0, 3600, 50),
-            (DISCONNECTED, 3, 0, 50, 20),
-            (CONNECTED, 3, 0, 20, None),
-        ),
-        2: report((CONNECTED, 3, 0, 3600, 45), (DISCONNECTED, 3, 0, 45, None)),
-    }
-    history = shown({3: False}, reports)[3]
-    assert history == [
-        ("follower", 3600, 45),
-        ("unreachable", 45, 20),
-        ("follower", 20, 0),
+def shown(member_id, *periods):
+    """Return a member's row in the last 100 seconds, with times in seconds ago."""
+    row = build_state_histories(periods, [1, 2, 3], NOW)[member_id]
+    return [
+        (item.state.value, (NOW - item.begin) / 1000, (NOW - item.end) / 1000)
+        for item in clip_state_history(row, ago(100), NOW)
     ]
 
 
-def test_peers_are_not_marked_unreachable_right_after_startup():
-    starting = report((DISCONNECTED, 2, 0, 3600, 3599), (CONNECTED, 2, 0, 3599, None))
-    assert shown({2: False}, {1: starting})[2] == [("follower", 3599, 0)]
+def test_time_without_a_witness_has_no_record():
+    periods = period(90, 60, unreachable={3}), period(40, 20, unreachable={3})
+    assert shown(3, *periods) == [
+        ("no record", 100, 90),
+        ("unreachable", 90, 60),
+        ("no record", 60, 40),
+        ("unreachable", 40, 20),
+        ("no record", 20, 0),
+    ]
+    assert shown(3) == [("no record", 100, 0)]
 
 
-def test_state_of_a_member_on_an_older_release_is_unknown_unless_it_is_leader():
-    seen = report((CONNECTED, 2, 0, 3600, None), (LEADS, 2, 7, 600, 60))
-    history = shown({2: True}, {1: seen})[2]
-    assert history == [("unknown", 3600, 600), ("leader", 600, 60), ("unknown", 60, 0)]
+def test_election_and_sampling_do_not_interrupt_a_state():
+    periods = period(100, 60), period(58, 1, leader=2, term=8)
+    assert shown(3, *periods) == [("follower", 100, 0)]
+    assert shown(1, *periods) == [("leader", 100, 60), ("follower", 58, 0)]
+
+
+def test_row_of_a_former_member_lasts_from_its_addition_to_its_removal():
+    new = listed(4, kind=MemberKind.LEARNER)
+    assert shown(
+        4,
+        period(100, 80),
+        period(80, 60, members=(*MEMBERS, new._replace(has_run=False))),
+        period(60, 40, members=(*MEMBERS, new)),
+        period(40, 30, members=(*MEMBERS, new), unreachable={4}),
+        period(30, 10),
+    ) == [("unstarted", 80, 60), ("learner", 60, 40), ("unreachable", 40, 30)]
 
 
 def test_state_history_is_clipped_to_a_time_range():

@@ -10,6 +10,7 @@ import {
 } from "./session.js";
 
 const SILENCE_MS = 20_000;
+const HEARTBEAT_HEADER = "Kvd-Heartbeat";
 // A browser responds to these challenges with its password dialog.
 const DIALOG_CHALLENGE = /(^|,)\s*(basic|digest|negotiate|ntlm)\b/i;
 
@@ -39,7 +40,7 @@ const BRIEF_REASONS = {
 };
 
 /** The headers that make the member send heartbeats on an idle watch. */
-export const HEARTBEATS = { "Kvd-Heartbeat": "true" };
+export const HEARTBEATS = { [HEARTBEAT_HEADER]: "true" };
 
 /**
  * What a query or a watch passes on to each of its requests.
@@ -93,6 +94,7 @@ class Exchange {
   #response;
   #connection = new AbortController();
   #context;
+  #wantsHeartbeats = false;
 
   constructor({ signal, traffic = { requests: 0, bytes: 0 }, silenceMs = SILENCE_MS }) {
     this.#context = { signal, traffic, silenceMs };
@@ -123,6 +125,7 @@ class Exchange {
     const signals = [this.#connection.signal, this.#context.signal].filter(Boolean);
     const options = { ...init, cache: "no-store", signal: AbortSignal.any(signals) };
     this.#context.traffic.requests += 1;
+    this.#wantsHeartbeats = HEARTBEAT_HEADER in (init?.headers ?? {});
     this.#response = await this.#receive(fetch(url, options));
     return this;
   }
@@ -183,14 +186,20 @@ class Exchange {
   }
 
   async #receive(promise) {
-    const timer = setTimeout(() => this.close(), this.#context.silenceMs);
+    const timer = setInterval(() => this.#onSilence(), this.#context.silenceMs);
     try {
       return await promise;
     } catch {
       throw new ApiError(0, "no-response", "The member is not responding.");
     } finally {
-      clearTimeout(timer);
+      clearInterval(timer);
     }
+  }
+
+  #onSilence() {
+    // A member sends heartbeats only while it has a leader.
+    const hadNoLeader = Date.now() - session.leaderlessAt < this.#context.silenceMs;
+    if (!(this.#wantsHeartbeats && hadNoLeader)) this.close();
   }
 }
 

@@ -40,8 +40,11 @@ if (performance.getEntriesByType("navigation")[0]?.type !== "reload") {
   credentials.clear();
 }
 
-/** The latest responses of the `me` and `status` endpoints. member.js sets them. */
-export const session = { me: null, status: null };
+/**
+ * The latest responses of the `me` and `status` endpoints, and the time of the last
+ * status without a leader. member.js sets them.
+ */
+export const session = { me: null, status: null, leaderlessAt: -Infinity };
 
 /** Return the latest known index of v2, or revision of v3. */
 export const storeIndex = (root) => (session.status ?? session.me)[INDEX_TERMS[root]];
@@ -49,6 +52,10 @@ export const storeIndex = (root) => (session.status ?? session.me)[INDEX_TERMS[r
 /** Return whether the member is known to have no leader. */
 export const hasLostQuorum = () =>
   Boolean(session.status?.members) && !session.status.leader;
+
+/** Return whether the member has no leader, and not just because of an election. */
+export const isCutOff = () =>
+  hasLostQuorum() && session.status.health.state === "critical";
 
 /**
  * Return the headers for HTTP Basic authentication, by default with the stored login.

@@ -1,7 +1,7 @@
-// The footer, which says how current the screen is, and the banner for an outage.
+// The footer, which says how current the screen is, and the banners for an outage.
 
 import { screenFreshness } from "../data/query.js";
-import { hasLostQuorum, storeIndex } from "../data/session.js";
+import { hasLostQuorum, isCutOff, storeIndex } from "../data/session.js";
 import { capitalize, format } from "../lib/format.js";
 import { INDEX_TERMS } from "../lib/paths.js";
 import { html, useNow, useState } from "../lib/preact.js";
@@ -32,6 +32,11 @@ function overallFreshness(isConnected) {
   return hasLostQuorum() ? { state: "leaderless" } : screenFreshness();
 }
 
+const NoLeader = ({ member }) => html`
+  <p class="no-leader" role="status">
+    <b>${member} has no leader, so writes fail here.</b> <${OtherMembers} />
+  </p>`;
+
 /** The footer. It is empty until `me` is known. */
 export function Footer({ me, isConnected }) {
   useNow();
@@ -47,7 +52,8 @@ export function Footer({ me, isConnected }) {
       </span>
       <span class="freshness">${FRESHNESS_TEXTS[freshness.state](freshness)}</span>
       <span class="keys-help">${shortcuts.areEnabled && HINTS.map(renderHint)}</span>
-    </footer>`;
+    </footer>
+    ${isConnected && isCutOff() && html`<${NoLeader} member=${me.member} />`}`;
 }
 
 /** The banner for a failed `query` of the member, with links to the other members. */

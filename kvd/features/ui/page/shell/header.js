@@ -1,7 +1,7 @@
 // The top bar: the screens, the search field, the cluster's health and the user.
 
 import { signOut } from "../data/member.js";
-import { credentials, promptSignIn } from "../data/session.js";
+import { credentials, hasLostQuorum, promptSignIn } from "../data/session.js";
 import { format } from "../lib/format.js";
 import { html, useLayoutEffect, useNow, useState, useTimer } from "../lib/preact.js";
 import { Button, Icon } from "../widgets/controls.js";
@@ -49,11 +49,9 @@ function ThemeSwitch() {
     </button>`;
 }
 
-function Health({ members, healthy, peers, leader, health }) {
-  // A member without a leader knows whom it reaches, but not how the others fare.
-  const count = leader
-    ? healthy
-    : members - peers.filter((it) => !it.is_reachable).length;
+function Health({ members, healthy, health }) {
+  // A member without a leader does not know how the others fare.
+  const count = hasLostQuorum() ? 0 : healthy;
   const className = HEALTH_CLASSES[health.state] ?? "health";
   const dots = Array.from(
     { length: members },
@@ -62,7 +60,7 @@ function Health({ members, healthy, peers, leader, health }) {
   return html`
     <a class=${className} href="#/cluster" title=${health.title}>
       <span class="dots" aria-hidden="true">${dots}</span>
-      <span>${count} of ${members} ${leader ? "healthy" : "reachable"}</span>
+      <span>${hasLostQuorum() ? "No leader" : `${count} of ${members} healthy`}</span>
     </a>`;
 }
 

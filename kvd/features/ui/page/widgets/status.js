@@ -3,7 +3,7 @@
 import { secondsLeft, stores } from "../data/keys.js";
 import { leaseTimesSource } from "../data/leases.js";
 import { useQuery } from "../data/query.js";
-import { hasLostQuorum, session } from "../data/session.js";
+import { hasLostQuorum, isCutOff, session } from "../data/session.js";
 import { format } from "../lib/format.js";
 import { withSlash } from "../lib/paths.js";
 import { html, useNow } from "../lib/preact.js";
@@ -75,9 +75,11 @@ export function Failure({ feeds }) {
     ? html`<span>Retrying…</span>`
     : html`<${RefreshButton} query=${failed}>Try again<//>`;
   const { message, isLocal } = failed.error;
+  // The footer of a member that is cut off already has these links.
+  const offersOthers = isLocal && !isCutOff();
   return html`
     <p class="notice" role="alert">
-      <span>${message} ${isLocal && html`<${OtherMembers} />`}</span> ${nextStep}
+      <span>${message} ${offersOthers && html`<${OtherMembers} />`}</span> ${nextStep}
     </p>`;
 }
 

@@ -5,7 +5,13 @@ import { html, useMemo, useState } from "../../lib/preact.js";
 import { METRICS, MetricChart } from "./metrics.js";
 import { axisTicks, timeScale } from "./time-range.js";
 
-const STATE_CLASSES = { leader: "lead", unreachable: "gone", unknown: "unknown" };
+const STATE_CLASSES = {
+  leader: "lead",
+  unreachable: "gone",
+  "no record": "unknown",
+  unstarted: "absent",
+};
+const STATE_LABELS = { "no record": "no record", unstarted: "not started" };
 const DESCRIBED_SPANS_MAX = 6;
 const TRANSITIONS_MAX = 8;
 const LABELED_FRACTION_MIN = 0.05;
@@ -20,17 +26,18 @@ function describeSpan({ from, to, state, term }) {
 function StateSpan({ span: { from, to, state, term }, scale }) {
   const width = scale.fractionOf(to) - Math.max(0, scale.fractionOf(from));
   const style = { ...placeAt(scale, from), width: format.percent(width) };
-  const hasLabel = state === "leader" && width > LABELED_FRACTION_MIN;
+  const label = state === "leader" ? `leader, term ${term}` : STATE_LABELS[state];
+  const hasLabel = label && width > LABELED_FRACTION_MIN;
   return html`
     <i class=${STATE_CLASSES[state]} style=${style} />
-    ${hasLabel && html`<em style=${style}>leader, term ${term}</em>`}`;
+    ${hasLabel && html`<em class=${STATE_CLASSES[state]} style=${style}>${label}</em>`}`;
 }
 
-function StateHistory({ name, spans, scale }) {
+function StateHistory({ name, is_former: isFormer, spans, scale }) {
   const description = spans.slice(-DESCRIBED_SPANS_MAX).map(describeSpan).join(", ");
   return html`
     <div class="plot">
-      <span><b>${name}</b></span>
+      <span><b>${name}</b>${isFormer && html`<small>removed</small>`}</span>
       <div class="state-history" role="img" aria-label="${name} ${description}">
         ${spans.map((span) => html`<${StateSpan} span=${span} scale=${scale} />`)}
       </div>

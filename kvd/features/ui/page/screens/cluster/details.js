@@ -1,3 +1,4 @@
+import { hasLostQuorum } from "../../data/session.js";
 import { format } from "../../lib/format.js";
 import { link } from "../../lib/paths.js";
 import { html } from "../../lib/preact.js";
@@ -32,10 +33,11 @@ const COLUMNS = {
 const CatchUp = ({ done, of: total }) => html`
   <span class="dim"> ${format.number(done)} of ${format.number(total)} entries</span>`;
 
-function MemberState({ member, leader }) {
+function MemberState({ member }) {
   const { state, since, catching_up: progress } = member;
   const title = since ? `Since ${format.moment(since)}` : null;
-  const isLeaderless = state === "leaderless" || (state === "follower" && !leader);
+  const isLeaderless =
+    state === "leaderless" || (state === "follower" && hasLostQuorum());
   return html`
     <span class=${STATE_CLASSES[state] ?? "tag"} title=${title}>
       ${isLeaderless ? "no leader" : state}
@@ -44,11 +46,11 @@ function MemberState({ member, leader }) {
 }
 
 /** A table with the state and the latest metrics of each member. */
-export function Members({ members, leader }) {
+export function Members({ members }) {
   const headings = ["Member", "State", ...Object.keys(COLUMNS)];
   const rows = members.map((member) => [
     html`<b>${member.name}</b> <span class="dim mono">${member.address}</span>`,
-    html`<${MemberState} member=${member} leader=${leader} />`,
+    html`<${MemberState} member=${member} />`,
     ...Object.values(COLUMNS).map((formatCell) => formatCell(member)),
   ]);
   return html`

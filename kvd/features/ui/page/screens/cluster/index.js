@@ -7,7 +7,7 @@ import { navigate } from "../../lib/paths.js";
 import { html, useMemo } from "../../lib/preact.js";
 import { ChoiceLink } from "../../widgets/controls.js";
 import { useShortcuts } from "../../widgets/keyboard.js";
-import { Failure, OtherMembers, Waiting } from "../../widgets/status.js";
+import { Failure, Waiting } from "../../widgets/status.js";
 import { Charts } from "./charts.js";
 import { ClusterSidebar, Members } from "./details.js";
 import { ChartTable } from "./metrics.js";
@@ -34,7 +34,6 @@ function HealthSummary({ health, leader, range }) {
       <div aria-live="polite">
         <h1 class=${health.state}>${health.title}</h1>
         <p>${sentences.filter(Boolean).join(" ")}</p>
-        ${!leader && health.state === "critical" && html`<p><${OtherMembers} /></p>`}
       </div>
       <nav class="choice" aria-label="Time range">${RANGES.map(renderRange)}</nav>
     </header>`;
@@ -43,7 +42,7 @@ function HealthSummary({ health, leader, range }) {
 const Overview = ({ cluster, endsNow, range }) => html`
   <${HealthSummary} health=${cluster.health} leader=${cluster.leader} range=${range} />
   <${Charts} cluster=${cluster} endsNow=${endsNow} />
-  <${Members} members=${cluster.members} leader=${cluster.leader} />
+  <${Members} members=${cluster.members} />
   <${ChartTable} series=${cluster.series} />`;
 
 /** Charts of a long range are reloaded rarely, so all else comes from newer data. */
