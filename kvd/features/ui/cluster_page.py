@@ -29,7 +29,7 @@ from kvd.features.ui.state_history import (
     build_state_histories,
     clip_state_history,
 )
-from kvd.features.ui.timeline import Incident, Note, Period
+from kvd.features.ui.timeline import Period
 from kvd.features.ui.timeline_witness import TimelineWitness
 from kvd.frontend.admin.member_context import MemberContext
 from kvd.health.findings import Finding, Level, warning
@@ -112,8 +112,8 @@ class ClusterPage:
                 "failure_tolerance": health.failure_tolerance,
                 "since": overview.leaderless_since,
             },
-            "leader": _leader_json(overview, notes),
-            "members": _member_rows_json(overview, histories),
+            "leader": overview.leader_json(notes),
+            "members": overview.member_table_rows(histories),
             "state_histories": list(
                 _state_histories_json(overview, names, histories, begin, end)
             ),
@@ -152,14 +152,9 @@ class ClusterPage:
     def _oldest_record_time(self) -> int:
         """Return when the timeline or the metrics of the oldest member start."""
         periods, notes = self._timeline.read()
-        return min(
-            [
-                self._own.began,
-                *(period.begin for period in periods[:1]),
-                *(note.time for note in notes[:1]),
-                *(report.began for report in self._survey.known.values()),
-            ]
-        )
+        times = [report.began for report in self._survey.known.values()]
+        times += [it.begin for it in periods[:1]] + [it.time for it in notes[:1]]
+        return min(times, default=self._member.now_ms)
 
     # -- Live updates ------------------------------------------------------------------
 
@@ -172,7 +167,6 @@ class ClusterPage:
         """
         overview = self._cached_overview()
         health = overview.health_summary()
-        leader = overview.leader_json()
         return {
             "time": overview.now,
             "index": self._member.v2.index,
@@ -181,7 +175,7 @@ class ClusterPage:
             "members": len(overview.records),
             "healthy": len(healthy_members(overview.observations)),
             "peers": overview.peers_json(),
-            "leader": leader and leader["name"],
+            "leader": overview.leader_name,
             "health": {
                 "state": _STATES[health.level],
                 "title": health.title,
@@ -294,27 +288,6 @@ def _backup_status_json(overview: ClusterOverview) -> dict[str, float] | None:
         for name in ("lag", "last_success_timestamp")
     )
     return {"lag": min(lags), "last": max(times, default=0)} if lags else None
-
-
-def _leader_json(
-    overview: ClusterOverview, notes: Sequence[Note]
-) -> dict[str, object] | None:
-    """Describe the leader, with the time of its election if that is known."""
-    leader = overview.leader_json()
-    elections = {it.number: it.time for it in notes if it.incident is Incident.ELECTED}
-    return leader and {**leader, "since": elections.get(overview.term)}
-
-
-def _member_rows_json(
-    overview: ClusterOverview, histories: Mapping[int, Sequence[StateSpan]]
-) -> list[dict[str, object]]:
-    """Return the table of members, with the start of each state that is on record."""
-    rows = overview.member_table_rows()
-    for record, row in zip(overview.records, rows, strict=True):
-        last = histories[record.member_id][-1:]
-        if last and last[0].state.value == row["state"]:
-            row["since"] = last[0].begin
-    return rows
 
 
 def _state_histories_json(

@@ -37,11 +37,6 @@ class LocalReportBuilder:
         return self._build_report(self._metrics(), resident_bytes())
 
     @property
-    def began(self) -> int:
-        """This member's start time, in milliseconds since the epoch."""
-        return self._sampler.began
-
-    @property
     def durations(self) -> OwnDurations:
         """How long ago this member's own situation last changed."""
         return self._sampler.durations

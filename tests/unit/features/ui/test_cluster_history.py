@@ -108,6 +108,15 @@ def test_time_without_a_quorum_has_no_record_and_no_outage():
         assert texts(pages, member_id, "reach") == []
 
 
+def test_leader_that_is_cut_off_records_nothing_while_it_believes_that_it_leads():
+    pages, leader, followers = settled()
+    pages.cluster[leader].node._ticks.stop()  # Only a tick makes it step down.
+    partition(pages, [leader], followers)
+    assert pages.cluster[leader].node.is_leader
+    assert texts(pages, leader, "reach") == []
+    assert states(pages, leader, of=followers[0])[-2:] == ["follower", "no record"]
+
+
 def test_cut_link_stays_cut_through_a_change_of_leader():
     pages, leader, followers = settled(5)
     partition(pages, followers[:1], followers[1:2])

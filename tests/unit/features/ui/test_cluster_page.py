@@ -317,7 +317,7 @@ def test_member_table_shows_whether_a_member_is_restoring_a_learner_or_lagging()
         report(applied=899_960, restoring=True),
         report(applied=412_000),
     )
-    first, second, third = seen.member_table_rows()
+    first, second, third = seen.member_table_rows({})
     assert [item["state"] for item in (first, second, third)] == [
         "leader",
         "starting",
