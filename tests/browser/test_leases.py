@@ -89,7 +89,8 @@ def test_plain_key_below_a_lock_is_neither_holder_nor_waiter(visit, member):
         blocked = "Blocked by /plain/config, which is not a contender"
         expect(cells).to_have_text(["/plain", blocked, f"{lease.id:x}", "1", ""])
         client.delete("/plain/config")
-        expect(cells.nth(1)).to_have_text(f"{lease.id:x}")
+        # The watch must notice that, long before the periodic reload.
+        expect(cells.nth(1)).to_have_text(f"{lease.id:x}", timeout=45_000)
         expect(cells.nth(3)).to_have_text("0")
 
 

@@ -160,6 +160,7 @@ class LeasedKeys {
 
   /** Record that a path has this lease since revision `index`, or that it has none. */
   record({ path, lease, index }) {
+    this.#markLocksAbove(path, index);
     const oldLease = this.leaseByPath.get(path);
     if (!oldLease && !lease) return;
     this.updates += 1;
@@ -170,6 +171,16 @@ class LeasedKeys {
     if (lease) {
       this.leaseByPath.set(path, lease);
       this.#updateLock(lockOf(path, lease), index, (paths) => paths.add(path));
+    }
+  }
+
+  /** Any key below a lock's name is in its queue, even one without a lease. */
+  #markLocksAbove(path, changed) {
+    for (const { index: slash } of path.matchAll(/\//g)) {
+      const lock = this.locks.get(path.slice(0, slash));
+      if (!lock) continue;
+      lock.changed = changed;
+      this.updates += 1;
     }
   }
 
