@@ -35,6 +35,7 @@ from kvd.frontend.admin.member_context import MemberContext
 from kvd.health.findings import Finding, Level, warning
 from kvd.health.formatting import capitalize_sentence
 from kvd.health.health import ELECTION_SECONDS, HealthSummary, check_cluster
+from kvd.health.limits import is_quota_reached
 from kvd.health.observations import healthy_members
 from kvd.health.quorum import NOT_REACHED
 
@@ -174,6 +175,8 @@ class ClusterPage:
             "compact_revision": self._member.v3.compacted_revision,
             "members": len(overview.records),
             "healthy": len(healthy_members(overview.observations)),
+            "is_full": is_quota_reached(overview.observations),
+            "timeline": self._timeline.version,
             "peers": overview.peers_json(),
             "leader": overview.leader_name,
             "health": {

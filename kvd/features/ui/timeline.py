@@ -122,10 +122,12 @@ class Timeline:
     One member's copy of the timeline. Beyond its limits, it drops the oldest records.
 
     :ivar periods: in the order of time. They never overlap.
+    :ivar additions: counts the added records that did not just extend another one.
     """
 
     def __init__(self) -> None:
         self.periods: Final[list[Period]] = []
+        self.additions = 0
         self._notes: dict[Incident, list[Note]] = {item: [] for item in Incident}
         # Each record has a serial number, so that a peer can request what is new to it.
         self._serials: dict[Record, int] = {}
@@ -151,6 +153,7 @@ class Timeline:
             notes = self._notes[record.incident]
             insort(notes, record, key=attrgetter("time"))
             self._number(record)
+            self.additions += 1
             if len(notes) > NOTES_MAX:
                 del self._serials[notes.pop(0)]
 
@@ -165,12 +168,13 @@ class Timeline:
         """Insert a period into a gap, and join it with equal ones that it touches."""
         first = bisect_left(self.periods, period.begin, key=_END)
         last = bisect_right(self.periods, period.end, key=_BEGIN)
-        for other in self.periods[first:last]:
-            if other.view == period.view:
-                del self.periods[bisect_left(self.periods, other.begin, key=_BEGIN)]
-                del self._serials[other]
-                begin, end = min(period.begin, other.begin), max(period.end, other.end)
-                period = Period(begin, end, period.view)
+        equal = [it for it in self.periods[first:last] if it.view == period.view]
+        self.additions += not equal
+        for other in equal:
+            del self.periods[bisect_left(self.periods, other.begin, key=_BEGIN)]
+            del self._serials[other]
+            begin, end = min(period.begin, other.begin), max(period.end, other.end)
+            period = Period(begin, end, period.view)
         insort(self.periods, period, key=_BEGIN)
         self._number(period)
         if len(self.periods) > PERIODS_MAX:

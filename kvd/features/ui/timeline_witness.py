@@ -80,6 +80,11 @@ class TimelineWitness:
         now, member_id = self._now(), about or self._node.member_id
         self._timeline.add(Note(incident, member_id, number, now, now))
 
+    @property
+    def version(self) -> int:
+        """A number that changes whenever there may be a new event."""
+        return self._timeline.additions
+
     def read(self) -> tuple[Sequence[Period], Sequence[Note]]:
         """Return the periods and the notes, oldest first, in wall-clock time."""
         periods, notes = self._timeline.periods, self._timeline.notes

@@ -194,6 +194,7 @@ def test_reaching_the_quota_is_an_event_and_does_not_hide_the_failure_tolerance(
     health = pages.get_cluster_page(follower)["health"]
     assert "quota-backend-bytes" in health["title"]
     assert health["advice"].startswith("The cluster can tolerate 1 failure. ")
+    assert pages.pages[follower].status_summary()["is_full"]
     change_alarm(AlarmRequest.DEACTIVATE)
     assert texts(pages, follower, "quota") == [
         "The store reached its quota, and began to reject writes that add data.",
@@ -212,3 +213,13 @@ def test_recent_range_has_every_event_and_starts_at_the_oldest_record():
     assert page["events"] == pages.get_cluster_page(leader, from_=1)["events"]
     assert len(texts(pages, leader, "caught up")) >= 59
     assert page["from"] == page["events"][-1]["time"]
+
+
+def test_status_tells_an_open_page_when_there_is_a_new_event():
+    pages, _, (shown, absent) = settled()
+    before = pages.pages[shown].status_summary()["timeline"]
+    pages.cluster.run(5)
+    assert pages.pages[shown].status_summary()["timeline"] == before
+    pages.stop(absent)
+    pages.cluster.run(3)
+    assert pages.pages[shown].status_summary()["timeline"] != before

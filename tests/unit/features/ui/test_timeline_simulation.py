@@ -96,7 +96,9 @@ class Trial:
         lost = Fact(member_id, "became unreachable", since, self.now, is_long)
         self.facts.append(lost)
         if returns:
-            self.happened(member_id, "is reachable", is_required=is_long)
+            self.happened(
+                member_id, "is reachable", delay_ms=ELECTION_MS, is_required=is_long
+            )
 
     def victim(self):
         leader = self.cluster.leader.member_id

@@ -49,18 +49,27 @@ function ThemeSwitch() {
     </button>`;
 }
 
-function Health({ members, healthy, health }) {
-  // A member without a leader does not know how the others fare.
-  const count = hasLostQuorum() ? 0 : healthy;
-  const className = HEALTH_CLASSES[health.state] ?? "health";
+/** Return the trouble that a count of healthy members would misstate, if any. */
+function clusterWideTrouble({ is_full: isFull }) {
+  if (hasLostQuorum()) return "No leader";
+  return isFull ? "Quota reached" : null;
+}
+
+function HealthyCount({ members, healthy }) {
   const dots = Array.from(
     { length: members },
-    (_, position) => html`<i class=${position < count ? "" : "gone"} />`,
+    (_, position) => html`<i class=${position < healthy ? "" : "gone"} />`,
   );
   return html`
-    <a class=${className} href="#/cluster" title=${health.title}>
-      <span class="dots" aria-hidden="true">${dots}</span>
-      <span>${hasLostQuorum() ? "No leader" : `${count} of ${members} healthy`}</span>
+    <span class="dots" aria-hidden="true">${dots}</span>
+    <span>${healthy} of ${members} healthy</span>`;
+}
+
+function Health(status) {
+  const { state, title } = status.health;
+  return html`
+    <a class=${HEALTH_CLASSES[state] ?? "health"} href="#/cluster" title=${title}>
+      ${clusterWideTrouble(status) ?? html`<${HealthyCount} ...${status} />`}
     </a>`;
 }
 

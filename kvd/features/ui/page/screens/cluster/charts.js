@@ -11,7 +11,7 @@ const STATE_CLASSES = {
   "no record": "unknown",
   unstarted: "absent",
 };
-const STATE_LABELS = { "no record": "no record", unstarted: "not started" };
+const LABELED_STATES = ["leader", "no record", "unstarted"];
 const DESCRIBED_SPANS_MAX = 6;
 const TRANSITIONS_MAX = 8;
 const LABELED_FRACTION_MIN = 0.05;
@@ -26,11 +26,12 @@ function describeSpan({ from, to, state, term }) {
 function StateSpan({ span: { from, to, state, term }, scale }) {
   const width = scale.fractionOf(to) - Math.max(0, scale.fractionOf(from));
   const style = { ...placeAt(scale, from), width: format.percent(width) };
-  const label = state === "leader" ? `leader, term ${term}` : STATE_LABELS[state];
-  const hasLabel = label && width > LABELED_FRACTION_MIN;
+  const label = state === "leader" ? `leader, term ${term}` : state;
+  const hasLabel = LABELED_STATES.includes(state) && width > LABELED_FRACTION_MIN;
+  const className = STATE_CLASSES[state];
   return html`
-    <i class=${STATE_CLASSES[state]} style=${style} />
-    ${hasLabel && html`<em class=${STATE_CLASSES[state]} style=${style}>${label}</em>`}`;
+    <i class=${className} style=${style} />
+    ${hasLabel && html`<em class=${className} style=${style}>${label}</em>`}`;
 }
 
 function StateHistory({ name, is_former: isFormer, spans, scale }) {
