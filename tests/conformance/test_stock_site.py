@@ -6,11 +6,8 @@ keep the run short, the cases alternate between plain HTTP and mutual TLS.
 """
 
 import re
-import ssl
-import sys
 from collections.abc import Iterator
 from itertools import cycle
-from pathlib import Path
 
 import pytest
 
@@ -24,12 +21,10 @@ from tests.conformance import (
 from tests.conformance.auth_helpers import SWITCH, USERS
 from tests.conformance.conftest import ALIKE, check
 from tests.conformance.side_by_side import ComparedServer, ServerPair
-from tests.conformance.wire import HOST, TlsPort
-from tests.support.certificates import make_certificates
+from tests.conformance.stock_site_server import SiteServer
 from tests.support.servers import (
     Implementation,
     Server,
-    free_ports,
     kill_all,
     single_member,
     start_all,
@@ -58,29 +53,6 @@ def cases(rows):
         pytest.param(entrance, row, id=f"{entrance}-{row.name}")
         for row, entrance in zip(rows, cycle(("port", "tls_port")))
     ]
-
-
-class SiteServer(Server):
-    """A member that is reached only through ``stock_site.py``."""
-
-    def __init__(self, directory: Path) -> None:
-        own_port, tls_port = free_ports(2)
-        listen = {"listen-client-urls": f"http://{HOST}:{own_port}"}
-        member = single_member(Implementation.KVD, directory, **listen)
-        super().__init__(Implementation.KVD, member.location, member.options)
-        self._certificates = certificates = directory / "certificates"
-        make_certificates([str(certificates), "--client", "root"])
-        self.tls_port = TlsPort(tls_port)
-        context = ssl.create_default_context(cafile=certificates / "ca.pem")
-        context.load_cert_chain(
-            certificates / "client-root.pem", certificates / "client-root.key"
-        )
-        self.tls_port.context = context
-
-    def _command(self, file: Path) -> list[str]:
-        script = Path(__file__).with_name("stock_site.py")
-        arguments = (script, file, self.port, int(self.tls_port), self._certificates)
-        return [sys.executable, *map(str, arguments)]
 
 
 @pytest.fixture(scope="module")
