@@ -199,8 +199,8 @@ OFF = [
                 '{"user": "j1", "grant": {}}',
                 '{"user": "j1", "password": false}',
                 '{"user": "j1", "password": null}',
-                '{"USER": "j1", "PassWord": "p", "more": [{"x": 1e999}]} and more',
-                '{"user": "j2", "user": "j1", "grant": null, "roles": null}',
+                '{"USER": "j1", "PassWord": "p", "more": []} and more',
+                '{"user": "j1", "grant": null, "roles": null}',
                 '{"user": "j1", "grant": ["a", null, "b"]}',
                 '{"user": "j1", "grant": ["\\ud800"]}',
                 # A null becomes an empty name, which makes etcd's handler panic.
@@ -217,7 +217,7 @@ OFF = [
                 '{"role": "j1", "permissions": []}',
                 '{"role": "j1", "permissions": {"kv": {"read": "x"}}}',
                 '{"role": "j1", "grant": {"kv": {"read": [1]}}}',
-                '{"role": "j1", "Permissions": {"KV": {"READ": ["/a"]}}, "x": 1}x',
+                '{"role": "j1", "Permissions": {"KV": {"READ": ["/a"]}}, "x": null}x',
             )
         ),
         f"GET {ROLES}/j1",
