@@ -70,7 +70,9 @@ class Field:
     def __init__(self, schemas: Iterable[Any], definitions: Schema) -> None:
         self._definitions = definitions
         self.options = [*self._flatten(schemas)]
-        self._exact = {name for it in self.options for name in it.get("properties", ())}
+        self._exact: set[str] = {
+            name for it in self.options for name in it.get("properties", ())
+        }
         self.names = {without_dashes(name): name for name in sorted(self._exact)}
         self._choices = [choice for it in self.options for choice in _choices(it)]
         unlisted = [it for it in self.options if not _choices(it)]

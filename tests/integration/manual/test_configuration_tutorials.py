@@ -64,7 +64,8 @@ def test_tutorials_work_with_tls_and_a_user_of_one_prefix(reader, newer_etcd, se
     reader.type(Line(f"kvctl {words}", "...\n") for words in ACCOUNTS)
 
     log_in(reader, "web")
-    for chapter in CHAPTERS:
+    # The last chapter needs kvd's history.
+    for chapter in CHAPTERS if server == "kvd" else CHAPTERS[:-1]:
         reader.follow(steps(CONFIGURATION, chapter))
 
     log_in(reader, "hello")
