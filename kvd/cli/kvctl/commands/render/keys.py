@@ -6,7 +6,15 @@ from collections.abc import Set as AbstractSet
 from functools import cache
 from typing import Final
 
-from kvd.base.key_tree import ESCAPED_SLASH, Node, is_placeholder, key_tree, unescape
+from kvd.base.key_tree import (
+    EMPTY_OBJECT,
+    ESCAPED_SLASH,
+    Node,
+    document_path,
+    is_placeholder,
+    key_tree,
+    unescape,
+)
 from kvd.base.stored_text import stored_text
 from kvd.base.utf8 import to_bytes, to_text
 from kvd.cli.kvctl.commands.render.spelling import text
@@ -21,6 +29,7 @@ from kvd.cli.kvctl.errors import CommandError
 lazy from kvd.client.recipes.registry import DrainMarker, parse_instance
 
 _REQUIRED: Final = sentinel("_REQUIRED")
+_ESCAPED: Final = ESCAPED_SLASH.encode()
 _ADD_ELSE: Final = ", and so does an else in the loop over its instances"
 
 
@@ -73,7 +82,7 @@ class Keys:
         self._allows_empty = allows_empty
         self._is_empty_object = cache(is_empty_object)
         self._without_keys = [it for it in prefixes if not self._under(it)]
-        self._spellings = _spellings(map(to_text, filter(_is_escaped, values)))
+        self._spellings = _spellings(to_text(it) for it in values if _ESCAPED in it)
         # A search for bad instances renders the same keys many times.
         self._instances: dict[str, dict[str, object]] = {}
         self.omitted: dict[str, str] = {}
@@ -106,22 +115,24 @@ class Keys:
     def items(self, prefix: str, default: object = _REQUIRED) -> object:
         """Return the sorted names, relative to the prefix, with their values."""
         prefix = self._directory(prefix)
-        if (root := self._read_tree(prefix)) is None:
+        if (texts := self._read_directory(prefix)) is None:
             return self._if_absent(prefix, default, [])
         pairs = []
-        for name, it in sorted(root.leaves(), key=lambda it: to_bytes(it[0])):
-            if it.is_value:
-                pairs.append((name, _text(prefix, it)))
+        for name, it in texts.items():
+            if it == EMPTY_OBJECT:
+                self.omitted[prefix + name] = "is an empty object"
             else:
-                self.omitted[prefix + it.path[:-1]] = "is an empty object"
+                pairs.append((document_path(name), Text(it, prefix + name)))
+        if self._spellings:  # Otherwise the names are the keys, which are sorted.
+            pairs.sort(key=lambda pair: to_bytes(pair[0]))
         return pairs
 
     def tree(self, prefix: str, default: object = _REQUIRED) -> object:
         """Return the same values as nested objects."""
         prefix = self._directory(prefix)
-        if (root := self._read_tree(prefix)) is None:
+        if (texts := self._read_directory(prefix)) is None:
             return self._if_absent(prefix, default, Fields())
-        return _nested(prefix, root)
+        return _nested(prefix, key_tree(texts))
 
     def instances(self, prefix: str, default: object = _REQUIRED) -> object:
         """Return the instances of a service, as the registry recipe reads them."""
@@ -158,8 +169,8 @@ class Keys:
             return self._values.get(to_bytes(other))
         return stored
 
-    def _read_tree(self, prefix: str) -> Node | None:
-        """Return a directory, or None if it has neither keys nor a placeholder."""
+    def _read_directory(self, prefix: str) -> dict[str, str] | None:
+        """Return its texts, or None if it has neither keys nor a placeholder."""
         self._require_keys(prefix)
         start = len(to_bytes(prefix))
         texts = {
@@ -172,7 +183,7 @@ class Keys:
             or is_placeholder(self._find(prefix[:-1]) or b"")
             or (prefix in self._without_keys and not self._allows_empty)
         )
-        return key_tree(texts) if exists else None
+        return texts if exists else None
 
     def _if_absent(self, prefix: str, default: object, empty: object) -> object:
         if default is not _REQUIRED:
@@ -194,8 +205,8 @@ class Keys:
 
     def _require_keys(self, key: str, advice: str = "") -> None:
         """Fail within a prefix without keys. A default is not for the loss of all."""
-        for prefix in filter(key.startswith, self._without_keys):
-            if not (self._allows_empty or self._is_empty_object(prefix)):
+        for prefix in () if self._allows_empty else self._without_keys:
+            if key.startswith(prefix) and not self._is_empty_object(prefix):
                 raise EmptyPrefix(prefix, advice)
 
     def _under(self, prefix: str) -> list[bytes]:
@@ -203,10 +214,6 @@ class Keys:
         bounds = to_bytes(prefix), to_bytes(prefix[:-1] + "0")  # 0 follows the slash.
         first, end = (bisect_left(self._sorted, it) for it in bounds)
         return self._sorted[first:end]
-
-
-def _is_escaped(key: bytes) -> bool:
-    return ESCAPED_SLASH.encode() in key
 
 
 def _spellings(keys: Iterable[str]) -> dict[str, str]:
@@ -220,14 +227,10 @@ def _spellings(keys: Iterable[str]) -> dict[str, str]:
     return found
 
 
-def _text(prefix: str, node: Node) -> Text:
-    return Text(node.text or "", prefix + node.path[:-1])
-
-
 def _nested(prefix: str, node: Node) -> object:
     if not node.is_value:
         return Fields({n: _nested(prefix, node.below[n]) for n in sorted(node.below)})
     if node.below:
         form = "{} is both a key and a directory; use items, or delete one of them"
         raise BadKey(form, prefix + node.path[:-1])
-    return _text(prefix, node)
+    return Text(node.text or "", prefix + node.path[:-1])
