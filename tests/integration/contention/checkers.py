@@ -274,6 +274,20 @@ def check_queue(
     return [*problems, *_check_claim_order(history, directory, worked)]
 
 
+def check_pauses(
+    record: RunLog, history: Sequence[HistoryEvent], seconds: float
+) -> list[str]:
+    """Check that no worker gets an item before the pause after its release is over."""
+    paused = {it.create_revision for it in history if it.value.startswith("paused for")}
+    return [
+        f"{hold} started during the pause after {note}"
+        for note in record.of("releasing item")
+        if note["token"] in paused
+        for hold in holds(record, f"item {note['text']}")
+        if hold.token > note["token"] and hold.begun < note.at + seconds
+    ]
+
+
 def _check_claim_order(
     history: Sequence[HistoryEvent], directory: str, worked: set[str]
 ) -> Iterator[str]:

@@ -17,6 +17,9 @@ from tests.integration.contention.program import RoleContext
 TTL = 3
 ATTEMPTS_MAX = 5
 POISON = "poison"
+PAUSE_SECONDS = 2
+IS_CURRENT_RELEASE = hasattr(Queue, "requeue")
+"""False in a worker whose release has neither pauses nor drains."""
 MEETING = 3
 """Size of the double barrier, which is one less than the number of workers."""
 # The margin exceeds the longest pause that does not count as a stall.
@@ -159,13 +162,16 @@ async def put(work: RoleContext) -> None:
 
 async def process_items(work: RoleContext) -> None:
     """Process queue items, but release all poison items and 10 % of the others."""
-    queue = Queue(work.client, f"{work.root}/queue", attempts_max=ATTEMPTS_MAX, **TIMES)
+    options = {"pause_seconds_max": PAUSE_SECONDS} if IS_CURRENT_RELEASE else {}
+    options |= {"attempts_max": ATTEMPTS_MAX, **TIMES}
+    queue = Queue(work.client, f"{work.root}/queue", **options)
     while True:
         claim = await work.wait_or_stop(queue.take())
         text = claim.item.text
         log_hold(work, f"item {text}", claim, attempts=claim.item.attempts)
         await work.pause(0.02, 0.1)
         if text.endswith(POISON) or work.random.random() < 0.1:
+            work.note("releasing item", text=text, token=claim.token)
             await claim.release()
             continue
         work.note("worked", text=text)

@@ -9,11 +9,13 @@ from tests.integration.contention.checkers import (
     check_double_barrier,
     check_mutual_exclusion,
     check_observers,
+    check_pauses,
     check_queue,
     check_read_write_lock,
     check_semaphore,
     leaders,
 )
+from tests.integration.contention.drains import MARKER, check_drains
 from tests.integration.contention.history_recorder import HistoryEvent
 from tests.integration.contention.record import LogEntry, RunLog
 
@@ -309,6 +311,28 @@ def test_violations_of_the_queue_guarantees_are_detected(breach, output):
     builder = QueueLogBuilder()
     breach(builder)
     assert any(output in problem for problem in builder.violations())
+
+
+@pytest.mark.parametrize(("taken_at", "count"), [(3.5, 1), (4.5, 0)])
+def test_item_that_is_taken_during_its_pause_is_detected(builder, taken_at, count):
+    builder.note("a", 2.0, "releasing item", text="x", token=5)
+    builder.hold("b", 9, taken_at, None, of="item x")
+    history = [HistoryEvent(6, "/q/claims/1", "paused for 2 s", 5, False)]
+    assert len(check_pauses(builder.record, history, 2)) == count
+
+
+@pytest.mark.parametrize(
+    ("changes", "count"),
+    [
+        ([("web/a", ""), ("undrains/a", "")], 0),
+        ([("web/a", "")], 1),
+        ([("web/a", "instance")], 1),
+    ],
+)
+def test_marker_that_is_replaced_without_an_undrain_is_detected(changes, count):
+    history = [HistoryEvent(1, "/web/a", MARKER, 1, False)]
+    history += [HistoryEvent(2, f"/{key}", it, 1, not it) for key, it in changes]
+    assert len(check_drains(history, "")) == count
 
 
 def meet(

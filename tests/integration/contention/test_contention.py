@@ -5,6 +5,8 @@ Set ``TEST_CONTENTION_SEED`` to repeat a run, and ``TEST_CONTENTION_SECONDS`` to
 it. ``TEST_CONTENTION_OLD_PYTHON`` runs half of the workers with an earlier release.
 """
 
+from collections import Counter
+
 import pytest
 
 from tests.integration.conftest import SUBJECT
@@ -14,11 +16,19 @@ from tests.integration.contention.checkers import (
     check_double_barrier,
     check_mutual_exclusion,
     check_observers,
+    check_pauses,
     check_queue,
 )
+from tests.integration.contention.drains import MARKER, check_drains
 from tests.integration.contention.fault_injection import FAULTS, FaultInjectionRun
 from tests.integration.contention.history_recorder import read_history, read_values
-from tests.integration.contention.roles import ATTEMPTS_MAX, MEETING, POISON, TTL
+from tests.integration.contention.roles import (
+    ATTEMPTS_MAX,
+    MEETING,
+    PAUSE_SECONDS,
+    POISON,
+    TTL,
+)
 from tests.integration.contention.settings import (
     HERE,
     REPRODUCE,
@@ -30,7 +40,7 @@ from tests.support.servers import cluster, kill_all, start_all
 
 pytestmark = pytest.mark.slow
 
-ROLES = (
+RECIPE_ROLES = (
     "lock",
     "lead",
     "observe",
@@ -41,6 +51,11 @@ ROLES = (
     "put",
     "process_items",
     "use_double_barrier",
+)
+ROLES = (
+    *(f"{HERE}.roles:{role}" for role in RECIPE_ROLES),
+    f"{HERE}.drains:register_again_and_again",
+    f"{HERE}.drains:toggle_drain",
 )
 WORKERS = 4
 
@@ -68,7 +83,15 @@ def has_enough_activity(record):
         and record.count("passed") >= 30
         and record.count("done") >= 25
         and record.count("left") >= 6
+        and record.count("undrained") >= 6
+        and has_paused_an_item(record)
     )
+
+
+def has_paused_an_item(record):
+    """Return whether an item was released often enough to have been paused twice."""
+    releases = Counter(note["text"] for note in record.of("releasing item"))
+    return max(releases.values(), default=0) >= 3
 
 
 def number_of(members, key):
@@ -88,13 +111,13 @@ class CheckedRun:
             directory / "notes",
             seed=SEED,
             root=root,
-            roles=[f"{HERE}.roles:{role}" for role in ROLES],
+            roles=[*ROLES],
             workers=WORKERS,
             seconds=SECONDS,
         )
         self.members, self.root = members, root
         self.record = record = self.storm.run(has_enough_activity, self.at_rest)
-        history = read_history(members, root)
+        self.history = history = read_history(members, root)
         counters = {
             name: check_counter(record, name, number_of(members, f"{root}/{name}"))
             for name in ("counter", "named")
@@ -108,6 +131,8 @@ class CheckedRun:
             "queue": check_queue(
                 record, history, f"{root}/queue", self.failed(), ATTEMPTS_MAX
             ),
+            "pauses": check_pauses(record, history, PAUSE_SECONDS),
+            "drains": check_drains(history, root),
             **counters,
         }
 
@@ -119,9 +144,11 @@ class CheckedRun:
 
     def at_rest(self, record):
         """True if all processes have stopped and all work is done."""
-        return all_logged(
-            record, "gate left open", "went home", "stopped putting"
-        ) and not read_values(self.members, f"{self.root}/queue/items/")
+        if not all_logged(record, "gate left open", "went home", "stopped putting"):
+            return False
+        instances = read_values(self.members, f"{self.root}/services/web/").values()
+        are_listed = len(instances) == WORKERS and MARKER not in instances
+        return are_listed and not read_values(self.members, f"{self.root}/queue/items/")
 
 
 CHECKERS = (
@@ -131,6 +158,8 @@ CHECKERS = (
     "barriers",
     "meetings",
     "queue",
+    "pauses",
+    "drains",
     "counter",
     "named",
 )
@@ -169,3 +198,7 @@ def test_queue_item_that_always_fails_is_moved_to_the_dead_letter_queue(checked_
     put = {note["text"] for note in checked_run.record.of("put")}
     poison = {text for text in put if text.endswith(POISON)}
     assert poison <= set(checked_run.failed()), REPRODUCE
+
+
+def test_queue_item_that_keeps_failing_is_paused(checked_run):
+    assert any(it.value.startswith("paused") for it in checked_run.history), REPRODUCE
