@@ -1,11 +1,12 @@
-"""A rolling restart of registered backends behind an nginx that ``render`` updates."""
+"""Drains and restarts of backends behind an nginx that ``render`` updates."""
 
 import os
 import subprocess
 import sys
 from collections import Counter
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection, HTTPException
+from pathlib import Path
 from threading import Event, Thread
 
 import pytest
@@ -81,11 +82,15 @@ class Site:
         (directory / "kvctl/contexts.toml").write_text(CONTEXTS.format(",".join(urls)))
         self.environ = {"XDG_CONFIG_HOME": str(directory), "KVCTL_CONTEXT": "prod"}
 
-    def log(self):
-        return (self.directory / "log").read_text()
+    def log(self, name="*"):
+        return "".join(it.read_text() for it in self.directory.glob(f"{name}.out"))
 
-    def start(self, *command):
-        with (self.directory / "log").open("a") as log:
+    def nginx_workers(self):
+        pid = int((self.directory / "nginx.pid").read_text())
+        return set(Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
+
+    def start(self, *command, name="site"):
+        with (self.directory / f"{name}.out").open("a") as log:
             process = subprocess.Popen(
                 command,
                 env=os.environ | self.environ,
@@ -104,7 +109,9 @@ class Site:
         (self.directory / text / "index.html").write_text(text)
         server = f"-m http.server --bind {HOST} --directory {text} {port}".split()
         register = f"register {PREFIX}{name} {HOST}:{port} --interval 200ms --drain 5s"
-        return self.start(*KVCTL, *register.split(), "--", sys.executable, *server)
+        return self.start(
+            *KVCTL, *register.split(), "--", sys.executable, *server, name=text
+        )
 
     def start_nginx(self, port):
         (self.directory / "template").write_text(TEMPLATE.replace("PORT", str(port)))
@@ -152,24 +159,64 @@ def test_rejected_user_fails_before_the_program_is_started(site, line, advice):
     assert (status, advice in err) == (1, True), err
 
 
-def test_rolling_restart_fails_no_request_even_if_the_leader_is_killed(site):
-    front, *ports = free_ports(4)
-    backends = [site.start_backend(n, it, f"old{n}") for n, it in enumerate(ports)]
-    site.start_nginx(front)
+@contextmanager
+def under_load(site, front):
+    """Send requests to nginx until the block ends. Yield the counts of the outcomes."""
     outcomes, is_done = Counter(), Event()
 
     def send_requests():
         while not is_done.wait(0.02):
             outcomes[fetch(front)] += 1
 
-    def wait_for_response(text):
-        until(lambda: outcomes[text], lambda: f"{outcomes}\n{site.log()}")
-
     load = Thread(target=send_requests)
     load.start()
     try:
         for number in range(3):
-            wait_for_response(f"old{number}")
+            wait_for_response(site, outcomes, f"old{number}")
+        yield outcomes
+    finally:
+        is_done.set()
+        load.join()
+
+
+def wait_for_response(site, outcomes, text):
+    until(lambda: outcomes[text], lambda: f"{outcomes}\n{site.log()}")
+
+
+def restart_with_a_drain(site, outcomes, backend, number, port):
+    """Take a backend out, kill it without a warning, start it, and let it back in."""
+
+    def kvctl(command):
+        words = (*LONG_TIMEOUTS, command, f"{PREFIX}{number}")
+        assert run_kvctl(*words, environ=site.environ).status == 0
+
+    def is_out_of_use():
+        """Return whether the old configuration's workers have all exited."""
+        text = (site.directory / "nginx.conf").read_text()
+        return f":{port};" not in text and not old_workers & site.nginx_workers()
+
+    old_workers = site.nginx_workers()
+    kvctl("drain")
+    until(is_out_of_use, site.log)
+    backend.kill()
+    until(lambda: "Refused" in fetch(port))
+    backend = site.start_backend(number, port, f"mid{number}")
+    until(lambda: f"{number} is drained until" in site.log(f"mid{number}"), site.log)
+    assert (fetch(port), outcomes[f"mid{number}"]) == (f"mid{number}", 0)
+    kvctl("undrain")
+    wait_for_response(site, outcomes, f"mid{number}")
+    return backend
+
+
+def test_drains_and_rolling_restarts_fail_no_request_even_if_the_leader_is_killed(site):
+    front, *ports = free_ports(4)
+    backends = [site.start_backend(n, it, f"old{n}") for n, it in enumerate(ports)]
+    site.start_nginx(front)
+    with under_load(site, front) as outcomes:
+        backends = [
+            restart_with_a_drain(site, outcomes, backend, number, ports[number])
+            for number, backend in enumerate(backends)
+        ]
         for number, backend in enumerate(backends):
             if number == 1:
                 leader = site.members[0].leader_name()
@@ -177,9 +224,8 @@ def test_rolling_restart_fails_no_request_even_if_the_leader_is_killed(site):
             backend.terminate()
             assert backend.wait(COMMAND_SECONDS) == 143
             site.start_backend(number, ports[number], f"new{number}")
-            wait_for_response(f"new{number}")
-    finally:
-        is_done.set()
-        load.join()
-    assert set(outcomes) == {f"{age}{n}" for age in ("old", "new") for n in range(3)}
+            wait_for_response(site, outcomes, f"new{number}")
+    ages = ("old", "mid", "new")
+    assert set(outcomes) == {f"{age}{n}" for age in ages for n in range(3)}
     assert f"skipping {PREFIX}note" in site.log()
+    assert site.log().count("skipping") == site.log().count(f"skipping {PREFIX}note")
