@@ -146,9 +146,10 @@ def test_duplicate_never_overwrites(member, panel, open_versions, api):
     panel.get_by_label("Value").fill("changed")
     for path in ("/taken", source):
         panel.get_by_label("Path").fill(path)
-        click(panel, "Review", "Save")
+        click(panel, "Review")
         expect(panel.get_by_role("alert")).to_have_text("This key already exists.")
-        assert read_key(member, api, path) == "kept"
+        expect(panel.get_by_role("button", name="Save")).to_have_count(0)
+        click(panel, "Back")
 
 
 def test_v2_value_that_json_cannot_carry_is_never_copied(panel, open_versions):

@@ -217,8 +217,14 @@ def test_rejected_creation_leaves_no_lease(member, edit):
     put_v3(member, {"taken/key": "1"})
     panel = edit("#/v3/taken/")
     click(panel, "New key")
-    panel.get_by_label("Path").fill("taken/key")
+    panel.get_by_label("Path").fill("taken/new")
     panel.get_by_label("TTL").fill(str(LONG_TTL))
+
+    def take_the_path(route):
+        put_v3(member, {"taken/new": "1"})
+        route.continue_()
+
+    panel.page.route("**/lease/grant", take_the_path)
     click(panel, "Review", "Save")
     expect(panel).to_contain_text("already exists")
     assert "leases" not in json.loads(member.fetch("/v3/lease/leases", "POST", "{}")[2])

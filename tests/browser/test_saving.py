@@ -156,13 +156,14 @@ def test_key_that_changes_behind_the_delete_form_needs_another_click(
     expect(opened.page).to_have_url(re.compile("/dir/?$"))
 
 
-def test_existing_key_with_the_same_value_is_not_taken_for_the_new_one(panel):
+def test_new_key_at_an_existing_path_is_not_reviewed_as_a_creation(panel):
     panel.get_by_role("link", name="dir", exact=True).click()
     click(panel, "New key")
     panel.get_by_label("Path").fill("/dir/key")
     panel.get_by_label("Value").fill("old")
-    click(panel, "Review", "Save")
+    click(panel, "Review")
     expect(panel.get_by_role("alert")).to_have_text("This key already exists.")
+    expect(panel).not_to_contain_text("Creates")
 
 
 def test_late_response_to_a_save_does_not_discard_a_newer_draft(opened, panel):

@@ -12,6 +12,7 @@ import {
   keyRange,
   listPage,
   prefixRange,
+  readableParts,
   readKey,
   scanKeys,
   v3,
@@ -110,6 +111,15 @@ export function useExpiringEntry(entry) {
     .filter((candidate) => candidate?.countdown)
     .sort((a, b) => secondsLeft(a.countdown) - secondsLeft(b.countdown));
   return first ?? (above.every(Boolean) ? null : undefined);
+}
+
+/** Return the Query of the Entry at a path, or `{}` if the user may not read it. */
+export function useReadableEntry(root, path) {
+  const mayRead =
+    root === "v2"
+      ? mayReadV2(path)
+      : readableParts(keyRange(binaryOf(path))).length > 0;
+  return useQuery(path && mayRead && entrySource(root, path));
 }
 
 /** Return the source of `countContents` for a v2 directory. */

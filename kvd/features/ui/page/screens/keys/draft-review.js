@@ -1,13 +1,14 @@
 // The comparison of a draft with the stored key: before saving, and after a conflict.
 
-import { useExpiringEntry } from "../../data/keys.js";
+import { useExpiringEntry, useReadableEntry } from "../../data/keys.js";
 import { EDITING_ENDED, OUTCOME_UNKNOWN } from "../../data/writes.js";
 import { format } from "../../lib/format.js";
 import { isJson, parsesAsJson } from "../../lib/lines.js";
-import { INDEX_TERMS } from "../../lib/paths.js";
+import { INDEX_TERMS, link } from "../../lib/paths.js";
 import { html } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
 import { Name } from "../../widgets/name.js";
+import { Waiting } from "../../widgets/status.js";
 import { ExactDiff } from "../../widgets/value.js";
 import { Expiry } from "./about.js";
 import { createDraft, useDraftValue } from "./draft.js";
@@ -37,8 +38,27 @@ function DraftTtl({ root, draft }) {
   return html`<p>${own} ${expiring !== written && inherited}</p>`;
 }
 
+function PathTaken({ entry: { root, path, kind }, onBack }) {
+  return html`
+    <div class="edit" tabindex="-1" autofocus>
+      <p class="problem" role="alert">This ${kind} already exists.</p>
+      <p>
+        Choose another path, or open${" "}
+        <a class="mono" href=${link.keys(root, path)}><${Name} text=${path} /></a>.
+      </p>
+      <p class="tools"><${Button} onClick=${onBack}>Back<//></p>
+    </div>`;
+}
+
 /** What saving a draft would change, and the button that saves it. */
 export function Review({ root, draft, canEdit, isSaving, onSave, onBack }) {
+  const target = useReadableEntry(root, draft.base || isSaving ? "" : draft.path);
+  if (target.state === "loading") {
+    return html`<div class="edit" tabindex="-1" autofocus><${Waiting} /></div>`;
+  }
+  if (target.data && target.data.kind !== "missing") {
+    return html`<${PathTaken} entry=${target.data} onBack=${onBack} />`;
+  }
   const setsTtl = draft.ttl !== "" || !draft.base;
   const saveButton = html`
     <${Button} disabled=${isSaving} onClick=${onSave}>
