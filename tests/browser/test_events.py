@@ -5,8 +5,8 @@ import re
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.browser.data import delete, put, put_v3, write
-from tests.browser.visit import SET_TAB_HIDDEN
+from tests.browser.data import compact, delete, put, put_v3, revision_of, write
+from tests.browser.visit import SET_TAB_HIDDEN, wait_until_watching
 from tests.support.ttls import LONG_TTL
 
 
@@ -132,16 +132,16 @@ def test_event_log_supports_keyboard_navigation(visit, member):
     expect(page.locator("#events ins")).to_have_count(0)
 
 
-def test_earlier_events_are_loaded_on_request(visit, member):
-    put_v3(member, {"jobs/early": "waiting"})
+def test_earlier_v2_events_are_loaded_on_request(visit, member):
+    put(member, "/jobs/early", "waiting")
     for _ in range(200):
-        put_v3(member, {"noise": ""})
-    put_v3(member, {"jobs/late": "waiting"})
-    page = visit(member.url, "#/events?root=v3&below=jobs/").page
-    expect(rows(page)).to_contain_text(["jobs/late"])
+        put(member, "/noise", "")
+    put(member, "/jobs/late", "waiting")
+    page = visit(member.url, "#/events?below=/jobs").page
+    expect(rows(page)).to_contain_text(["/jobs/late"])
     expect(rows(page)).to_have_count(1)
     page.get_by_role("button", name="Load earlier").click()
-    expect(rows(page)).to_contain_text(["jobs/late", "jobs/early"])
+    expect(rows(page)).to_contain_text(["/jobs/late", "/jobs/early"])
 
 
 @pytest.mark.parametrize("root", ["v2", "v3"])
@@ -160,10 +160,11 @@ def test_hidden_tab_catches_up_and_says_if_history_was_discarded(
         with page.expect_event("requestfailed", lambda one: root in one.url):
             page.evaluate(SET_TAB_HIDDEN, True)
 
-    set_key("/first")
     opened = visit(forgetful.url, f"#/events?root={root}")
     opened.expected.append("400")
     page = opened.page
+    wait_until_watching(page)
+    set_key("/first")
     expect(rows(page)).to_have_count(1)
     hide()
     set_key("/second")
@@ -178,3 +179,16 @@ def test_hidden_tab_catches_up_and_says_if_history_was_discarded(
     page.evaluate(SET_TAB_HIDDEN, False)
     expect(page.locator("#events")).to_contain_text("may have been missed here")
     expect(rows(page).first).to_contain_text("/unseen-4")
+
+
+def test_event_at_a_compacted_revision_is_not_shown_as_a_creation(visit, member):
+    put_v3(member, {"lost": "old"})
+    page = visit(member.url, "#/events?root=v3&below=lost").page
+    wait_until_watching(page)
+    with page.expect_event("requestfailed", lambda one: "watch" in one.url):
+        page.evaluate(SET_TAB_HIDDEN, True)
+    put_v3(member, {"lost": "new"})
+    compact(member, revision_of(member))
+    page.evaluate(SET_TAB_HIDDEN, False)
+    rows(page).click()
+    expect(page.locator(".more")).to_contain_text("before this change was compacted")

@@ -49,15 +49,16 @@ def test_back_restores_the_filter_and_the_scroll_position(visit, member):
     expect(page.get_by_label("by name")).to_have_value("key-0")
 
 
-def test_events_stay_live_and_keep_the_expanded_row_after_back(visit, member):
-    put_v3(member, {"pair/a": "of a", "pair/b": "of b"})
-    page = visit(member.url, "#/events?root=v3&below=pair/").page
+def test_v2_events_stay_live_and_keep_the_expanded_row_after_back(visit, member):
+    for name in "ab":
+        put(member, f"/pair/{name}", f"of {name}")
+    page = visit(member.url, "#/events?below=/pair").page
     page.get_by_role("gridcell", name="pair/a").click()
     page.get_by_role("link", name="Go to this key").click()
     for number in range(30):
-        put_v3(member, {"pair/later": str(number)})
+        put(member, "/pair/later", str(number))
     page.go_back()
-    put_v3(member, {"pair/live": "1"})
+    put(member, "/pair/live", "1")
     expect(page.get_by_role("treegrid")).to_have_attribute("aria-rowcount", "34")
     expect(page.locator("#events ins")).to_have_text("of a")
     expect(page.locator("#events ins")).to_be_in_viewport()
@@ -71,13 +72,13 @@ def test_typed_v2_filter_matches_part_of_a_name(visit, member):
     expect(page.locator(".act + *")).to_have_text(["/elsewhere/needle"])
 
 
-def test_event_filter_ignores_a_trailing_space_but_lets_one_be_typed(visit, member):
+def test_path_filter_ignores_a_trailing_space_but_lets_one_be_typed(visit, member):
     put_v3(member, {"spaced/my key": "1", "spaced/myself": "1"})
-    page = visit(member.url, "#/events?root=v3").page
+    page = visit(member.url, "#/history").page
     field = page.get_by_placeholder("Key or prefix")
     field.fill("spaced/my ")
     expect(page).to_have_url(re.compile("spaced%2Fmy$"))
-    expect(page.locator(".act + *")).to_have_count(2)
+    expect(page.locator(".act + *")).to_contain_text("and 1 more")
     field.press("k")
     expect(page.locator(".act + *")).to_have_text(["spaced/my key"])
 

@@ -14,6 +14,7 @@ from tests.browser.visit import (
     allow_changes,
     keys_link,
     wait_for_status_polls,
+    wait_until_watching,
 )
 from tests.support.guarded_site import enable_auth
 from tests.support.servers import HOST
@@ -101,8 +102,9 @@ def test_filter_and_search_catch_up_after_an_outage(member, link, open_page, api
 
 @BOTH_APIS
 def test_events_screen_catches_up_after_an_outage(member, link, open_page, api):
-    set_key(member, api, "/log/before", "1")
     page = open_page(f"#/events?root={api}&below=/log")
+    wait_until_watching(page)
+    set_key(member, api, "/log/before", "1")
     paths = page.locator(".act + *")
     expect(paths).to_have_text(["/log/before"])
     with outage(link, page):
@@ -188,6 +190,7 @@ def test_hidden_tab_sends_no_requests_and_then_catches_up(visit, member):
         ("#/clients", "api/clients"),
         ("#/leases", "kv/range"),
         ("#/events?root=v3", "v3/watch"),
+        ("#/history", "kvd/changes"),
     ],
 )
 def test_denied_request_is_repeated_only_on_request(visit, member, fragment, path):
@@ -272,8 +275,9 @@ def test_screen_starts_over_if_the_revision_goes_back(make_members, link, open_p
 
 def test_expensive_watch_pauses_and_resumes_without_a_gap(visit, make_members):
     (member,) = make_members(1)
-    put_v3(member, {"heavy": ""})
     page = visit(member.url, "#/events?root=v3").page
+    wait_until_watching(page)
+    put_v3(member, {"heavy": ""})
     expect(page.locator(".act")).to_have_count(1)
     page.evaluate("performance.now = () => 1e9")  # The budget no longer refills.
     for _ in range(8):

@@ -6,12 +6,20 @@ from playwright.sync_api import expect
 from tests.browser.data import put, put_v3
 from tests.support.ttls import LONG_TTL
 
-SCREENS = {"k": "keys", "c": "cluster", "l": "leases", "t": "clients", "e": "events"}
+SCREENS = {
+    "k": "keys",
+    "h": "history",
+    "c": "cluster",
+    "l": "leases",
+    "t": "clients",
+    "e": "events",
+}
 # Maps each link to text that appears once its screen has loaded.
 LINKS = {
     "#/keys/web/title": "Our orders",
     "#/keys/web": "title",
     "#/v3/web/": "title",
+    "#/history?open=2": "Orders",
     "#/cluster": "m1",
     "#/events?root=v2": "Our orders",
     "#/leases": "Locks, semaphores and elections",

@@ -52,8 +52,8 @@ def test_every_screen_finishes_loading_over_a_slow_link(link, visit):
         expect(page.locator(".node")).to_contain_text("The last 50 changes")
         expect(page.locator(".changes ins").first).to_have_text(f"version {VERSIONS}")
     expect(events.locator(".log")).to_have_attribute("aria-rowcount", f"{VERSIONS + 1}")
-    events.get_by_role("link", name="v3").click()
-    expect(events.locator(".act").first).to_have_text("put")
+    events.get_by_role("link", name="History").click()
+    expect(events.locator("summary .act").first).to_have_text("put")
     expect(leases.locator("td", has_text="9 hours")).to_have_count(2 * LEASES)
     expect(leases.locator("td", has_text="leased")).to_have_count(LEASES)
 

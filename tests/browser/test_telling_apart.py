@@ -6,6 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import put, put_v3
+from tests.browser.visit import wait_until_watching
 
 POD = "payments-api-deployment-7d9f8b6c5d-"
 # Whether the characters at these offsets of a name lie inside the box that clips it.
@@ -96,9 +97,11 @@ def test_filter_survives_several_steps_back(visit, member):
 
 
 def test_resume_after_back_shows_new_events_on_top(visit, member):
-    put_v3(member, {f"live/{number:02}": "1" for number in range(60)})
-    page = visit(member.url, "#/events?root=v3&below=live/").page
-    linked = page.get_by_role("gridcell", name="live/57", exact=True)
+    for number in range(60):
+        put(member, f"/live/{number:02}", "1")
+    page = visit(member.url, "#/events?below=/live").page
+    expect(page.get_by_role("treegrid")).to_have_attribute("aria-rowcount", "61")
+    linked = page.get_by_role("gridcell", name="/live/57", exact=True)
     linked.click()
     page.get_by_role("link", name="Go to this key").click()
     page.go_back()
@@ -106,17 +109,18 @@ def test_resume_after_back_shows_new_events_on_top(visit, member):
     linked.click()
     page.get_by_role("button", name="Resume").click()
     expect(page.get_by_role("button", name="Pause")).to_be_visible()
-    put_v3(member, {f"live/new-{number:02}": "1" for number in range(40)})
+    for number in range(40):
+        put(member, f"/live/new-{number:02}", "1")
     expect(page.get_by_role("gridcell", name="live/new-39")).to_be_in_viewport()
 
 
 def test_list_that_holds_back_events_is_not_called_live(visit, member):
-    put_v3(member, {"held/old": "1"})
-    page = visit(member.url, "#/events?root=v3&below=held/").page
+    put(member, "/held/old", "1")
+    page = visit(member.url, "#/events?below=/held").page
     page.get_by_role("gridcell", name="held/old").click()
     page.reload()
     expect(page.get_by_role("link", name="Go to this key")).to_be_visible()
-    put_v3(member, {"held/new": "1"})
+    put(member, "/held/new", "1")
     resume = page.get_by_role("button", name="Resume, 1 new")
     expect(resume).to_be_visible()
     page.evaluate("const { now } = Date; Date.now = () => now() + 6000")
@@ -126,10 +130,20 @@ def test_list_that_holds_back_events_is_not_called_live(visit, member):
 
 
 def test_last_event_type_can_be_cleared(visit, member):
-    put_v3(member, {"kinds/key": "1"})
     page = visit(member.url, "#/events?root=v3&below=kinds/&kinds=created").page
     page.get_by_label("Created").click()
     expect(page.locator("#events")).to_contain_text("No event type is selected")
     expect(page.get_by_role("checkbox", checked=True)).to_have_count(0)
     page.get_by_label("Created").click()
+    wait_until_watching(page)
+    put_v3(member, {"kinds/key": "1"})
     expect(page.get_by_role("gridcell", name="kinds/key")).to_be_visible()
+
+
+@pytest.mark.parametrize("width", [360, 1280])
+def test_one_long_name_leaves_space_for_the_values(visit, member, width):
+    put_v3(member, {f"squeezed/{'n' * 200}": "1", "squeezed/short": "a value"})
+    viewport = {"width": width, "height": 740}
+    page = visit(member.url, "#/v3/squeezed/", viewport=viewport).page
+    value = page.get_by_role("cell", name="a value")
+    assert value.evaluate("cell => cell.scrollWidth <= cell.clientWidth")

@@ -140,9 +140,9 @@ def test_new_key_and_duplicate_keep_the_name_of_their_directory(
     assert read_key(member, api, f"{directory}new-copy2") == "2"
 
 
-def test_events_filter_keeps_a_line_break_in_its_prefix(visit, member):
+def test_path_filter_keeps_a_line_break_in_its_prefix(visit, member):
     put_v3(member, {"e\nf/one": "1", "e\nf/two": "2"})
-    page = visit(member.url, "#/events?root=v3&below=e%0Af/").page
+    page = visit(member.url, "#/history?below=e%0Af/").page
     page.get_by_label("Key or prefix").press("End")
     page.keyboard.type("t")
     expect(page.locator(".act + *")).to_have_text(["e«U+000A»f/two"])

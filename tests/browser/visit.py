@@ -35,6 +35,12 @@ SET_TAB_HIDDEN = """(hidden) => {
 expect.set_options(timeout=WAIT_MS)
 
 
+def _is_v3_read(request: Request) -> bool:
+    if request.url.endswith("/v3/kv/txn"):
+        return not re.search("request_(put|delete_range)", request.post_data or "")
+    return bool(V3_READS.search(request.url))
+
+
 class Visit:
     """
     A browser page with a record of its requests and console errors.
@@ -86,7 +92,7 @@ class Visit:
         return [
             f"{request.method} {request.url}"
             for request in self.requests
-            if request.method != "GET" and not V3_READS.search(request.url)
+            if request.method != "GET" and not _is_v3_read(request)
         ]
 
     def count_requests(self, part: str) -> int:
@@ -166,6 +172,11 @@ def click(area: Locator, *names: str) -> None:
     """Click the first button with each of these names, in turn."""
     for name in names:
         area.get_by_role("button", name=name, exact=True).first.click()
+
+
+def wait_until_watching(page: Page) -> None:
+    """Wait until the Events screen is live, and has no events yet."""
+    expect(page.locator("#events")).to_contain_text("Waiting for changes")
 
 
 def wait_for_status_polls(page: Page, count: int = 4) -> None:

@@ -8,6 +8,7 @@ import { html, render, useEffect, useMemo, useState } from "./lib/preact.js";
 import { clientsScreen } from "./screens/clients.js";
 import { clusterScreen } from "./screens/cluster/index.js";
 import { eventsScreen } from "./screens/events/index.js";
+import { historyScreen } from "./screens/history/index.js";
 import { keysScreen } from "./screens/keys/index.js";
 import { leasesScreen } from "./screens/leases.js";
 import { Footer, Outage } from "./shell/footer.js";
@@ -29,7 +30,14 @@ import { Waiting } from "./widgets/status.js";
  * @property {[string, string][]} [keys] Its shortcuts, with their descriptions.
  */
 
-const SCREENS = [keysScreen, clusterScreen, eventsScreen, leasesScreen, clientsScreen];
+const SCREENS = [
+  keysScreen,
+  historyScreen,
+  clusterScreen,
+  eventsScreen,
+  leasesScreen,
+  clientsScreen,
+];
 const SCREEN_SHORTCUTS = Object.fromEntries(
   SCREENS.map(({ name, hotkey }) => [`g ${hotkey}`, () => navigate(`#/${name}`)]),
 );
@@ -81,10 +89,11 @@ function App() {
   const failed = [statusQuery, meQuery].find(
     (query) => query !== denied && (prompt.isOpen ? query.isRetrying : query.error),
   );
+  const hasHistory = me?.roots.includes("v3") ?? true;
   const help = html`<${Help} screens=${SCREENS} onClose=${() => setHelpOpen(false)} />`;
   return html`
     <${Header}
-      screens=${SCREENS}
+      screens=${SCREENS.filter((it) => it !== historyScreen || hasHistory)}
       current=${screen}
       root=${route.root}
       me=${me}

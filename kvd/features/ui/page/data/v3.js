@@ -26,6 +26,10 @@ export function prefixRange(prefix) {
 /** Return the range of a single key. */
 export const keyRange = (key) => [key, `${key}\0`];
 
+/** Return the range of a filter: the prefix `below`, or that key if it `isExact`. */
+export const rangeOf = ({ below, isExact }) =>
+  (isExact ? keyRange : prefixRange)(binaryOf(below));
+
 /** Return the fields that name a range in a request. */
 export const rangeFields = ([start, end]) => ({
   key: btoa(start || "\0"),
@@ -170,8 +174,8 @@ export async function listPage({ path, match, start, end }, context) {
 async function readEntry(path, { quorum }, context) {
   const options = { serializable: !quorum };
   const isDirectory = isPrefix("v3", path);
-  const rangeOf = isDirectory ? prefixRange : keyRange;
-  if (!readableParts(rangeOf(binaryOf(path))).length) throw forbidden(path);
+  const range = rangeOf({ below: path, isExact: !isDirectory });
+  if (!readableParts(range).length) throw forbidden(path);
   if (isDirectory) {
     const { count, index } = await countKeys(path, options, context);
     return { kind: count || path === "" ? "directory" : "missing", count, index };
@@ -199,7 +203,14 @@ const readablePaths = () => session.me.read.v3.map(describeRange);
 function toChange({ type, kv, prev_kv: previous }) {
   const { key, binary, modified, version, lease } = decodeKv(kv);
   const before = previous && snapshotOf(atob(previous.value ?? ""));
-  const change = { root: "v3", path: textOf(key), index: modified, lease, before };
+  const change = {
+    root: "v3",
+    path: textOf(key),
+    index: modified,
+    lease,
+    before,
+    isBeforeLost: !previous && version !== 1,
+  };
   if (type === "DELETE") return { ...change, action: "delete", kind: "deleted" };
   const kind = version === 1 ? "created" : "set";
   return { ...change, action: "put", kind, after: snapshotOf(binary) };
@@ -207,8 +218,7 @@ function toChange({ type, kv, prev_kv: previous }) {
 
 /** Yield the updates of one stream, and return whether a compaction has ended it. */
 async function* watchOnce({ path, recursive, withPrevious }, cursor, context) {
-  const rangeOf = recursive ? prefixRange : keyRange;
-  const parts = readableParts(rangeOf(binaryOf(path)));
+  const parts = readableParts(rangeOf({ below: path, isExact: !recursive }));
   if (!parts.length) throw forbidden(path);
   // Each part has its own watcher, and therefore its own position.
   cursor.positions ??= parts.map(() => cursor.after);

@@ -13,10 +13,12 @@ import { estimateCpuMs } from "./query.js";
  * @property {"created" | "set" | "deleted" | "expired"} kind
  * @property {{size: number, text?: string}} [before] The previous value, if any.
  * @property {{size: number, text?: string}} [after] The new value, if any.
+ * @property {boolean} [isBeforeLost] Whether there was a previous value that is not
+ *   known, because it was compacted or not requested.
  */
 
-/** How many indexes or revisions before the present a screen replays when it opens. */
-export const REPLAYED = 200;
+/** v2 has no listing of changes, so a screen replays this many indexes instead. */
+export const V2_REPLAYED = 200;
 
 const RECONNECT_MS = 1000;
 const RECONNECT_AFTER_REJECTION_MS = 5000;

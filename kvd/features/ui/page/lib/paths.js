@@ -62,12 +62,18 @@ const withQuery = (path, params) => `${path}?${queryString(params)}`.replace(/\?
 
 /** Functions that return the URL fragment of a screen. */
 export const link = {
-  keys: (root, path) => `${root === "v3" ? "#/v3/" : "#/keys"}${encodePath(path)}`,
+  keys: (root, path, params = {}) =>
+    withQuery(`${root === "v3" ? "#/v3/" : "#/keys"}${encodePath(path)}`, params),
+  history: (params = {}) => withQuery("#/history", params),
   cluster: (params = {}) => withQuery("#/cluster", params),
   events: (params = {}) => withQuery("#/events", params),
   leases: (params = {}) => withQuery("#/leases", params),
   clients: (params = {}) => withQuery("#/clients", params),
 };
+
+/** Return the number in a URL parameter, or undefined unless it is one from 1 up. */
+export const positiveInteger = (text) =>
+  /^[1-9]\d{0,14}$/.test(text) ? Number(text) : undefined;
 
 /** Go to a URL fragment. `replace` avoids a new entry in the browser's history. */
 export function navigate(hash, { replace = false } = {}) {

@@ -1,10 +1,11 @@
 // The dialog that reviews and undoes a v3 revision.
 
 import { useQuery } from "../data/query.js";
-import { seesAllKeys, undoChanges, undoSource } from "../data/undo.js";
+import { mayRevert, seesAllKeys, undoChanges, undoSource } from "../data/undo.js";
 import { OUTCOME_UNKNOWN, useWrite } from "../data/writes.js";
 import { decodeValue } from "../lib/bytes.js";
 import { format } from "../lib/format.js";
+import { link } from "../lib/paths.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../lib/preact.js";
 import { Button, Command, kvctl } from "./controls.js";
 import { Name } from "./name.js";
@@ -25,15 +26,26 @@ const OBSTACLES = {
     "These keys have or had a lease, so they stand for live clients. " +
     "Restore or delete each key on its own page instead.",
   empty: "This revision changed no key that you may read.",
-  "too-large": "This revision is too large for one transaction. Undo it in parts:",
+  "too-large": "This revision is too large for one transaction.",
+  conflict:
+    "Keys have changed since this revision, and an undo would discard that. " +
+    "To overwrite one anyway, restore its earlier value on its own page.",
+  denied: "You may not write these keys.",
 };
+
+const closeDialog = ({ target }) => target.closest("dialog").close();
 
 /** The first few `changes`, each with its details, and a button for more. */
 function KeyList({ changes, renderDetails }) {
   const [length, setLength] = useState(LISTED_KEYS);
   const renderChange = (change) => html`
     <li>
-      <b class="mono"><${Name} text=${change.path} /></b> ${renderDetails?.(change)}
+      <b class="mono">
+        <a href=${link.keys("v3", change.path)} onClick=${closeDialog}>
+          <${Name} text=${change.path} />
+        </a>
+      </b>
+      ${" "}${renderDetails?.(change)}
     </li>`;
   const moreButton = html`
     <${Button} class="button plain" onClick=${() => setLength(length * 5)}>
@@ -54,11 +66,10 @@ function Reversal({ change: { kv, previous } }) {
     <${ExactDiff} before=${before} after=${after} />`;
 }
 
-function Obstacle({ revision, plan: { obstacle, changes } }) {
+function LargeUndoCommands({ revision }) {
   const tool = kvctl("v3");
   const exportEarlier = `${tool} export - --prefix PREFIX --rev ${revision - 1}`;
-  const commands = html`
-    <${Command} text="${tool} undo ${revision} --prefix PREFIX" />
+  return html`
     <p>Or bring back a prefix's deleted keys:</p>
     <${Command} text="${exportEarlier} | ${tool} import - --skip" />
     <p>
@@ -70,35 +81,36 @@ function Obstacle({ revision, plan: { obstacle, changes } }) {
       request. That also discards all later writes to it:
     </p>
     <${Command} text="${exportEarlier} | ${tool} apply - PREFIX --prune" />`;
-  return html`
-    <p class="problem" role="alert">Nothing was changed. ${OBSTACLES[obstacle]}</p>
-    ${obstacle === "leased" && html`<${KeyList} changes=${changes} />`}
-    ${obstacle === "too-large" && commands}`;
 }
 
-const describeNow = ({ now }) =>
-  now ? `was written at revision ${format.number(now.modified)}.` : "was deleted.";
+function describeConflict({ kv, now }) {
+  if (now) return `was written at revision ${format.number(now.modified)}.`;
+  return kv ? "was deleted." : "was written, and deleted again.";
+}
 
-/** What became of an undo that has ended with the Outcome `write`. */
-function Result({ revision, write }) {
-  if (write.state === "applied") {
-    return html`
-      <p role="status">
-        Revision ${format.number(write.revision)} undid
-        ${" "}revision ${format.number(revision)}.
-      </p>`;
-  }
-  if (write.isUndone) {
+/** Why the revision of an UndoPlan cannot be undone, and what to do instead. */
+function Obstacle({ revision, plan: { obstacle, changes } }) {
+  if (obstacle === "undone") {
     return html`<p role="status">All keys already have their earlier values.</p>`;
   }
-  if (write.isTooLarge) {
-    return html`<${Obstacle} revision=${revision} plan=${{ obstacle: "too-large" }} />`;
-  }
+  const describe = obstacle === "conflict" ? describeConflict : undefined;
+  const keyList = html`<${KeyList} changes=${changes} renderDetails=${describe} />`;
+  const command = `${kvctl("v3")} undo ${revision} --prefix PREFIX`;
+  const partialUndo = html`
+    <p>Undo the keys under one prefix instead:</p>
+    <${Command} text=${command} />`;
   return html`
-    <p class="problem" role="alert">
-      Nothing was changed, because keys have changed since this revision.
-    </p>
-    <${KeyList} changes=${write.conflicts} renderDetails=${describeNow} />`;
+    <p class="problem" role="alert">Nothing was changed. ${OBSTACLES[obstacle]}</p>
+    ${changes.length > 0 && keyList}
+    ${(obstacle === "too-large" || obstacle === "denied") && partialUndo}
+    ${obstacle === "too-large" && html`<${LargeUndoCommands} revision=${revision} />`}`;
+}
+
+/** Return an UndoPlan with an obstacle if the user may not write all of its keys. */
+function withPermissions(plan) {
+  if (!plan || plan.obstacle) return plan;
+  const denied = plan.changes.filter((change) => !mayRevert(change));
+  return denied.length ? { changes: denied, obstacle: "denied" } : plan;
 }
 
 function Review({ changes }) {
@@ -132,15 +144,19 @@ function describeFailure({ state, message }) {
 }
 
 function UndoSteps({ revision, canEdit, onClose }) {
-  const query = useQuery(undoSource(revision));
-  const plan = query.data;
+  const query = useQuery(undoSource(revision, useMemo(Math.random, [])));
   const [write, run] = useWrite(() => {});
+  const plan = write.plan ?? withPermissions(query.data);
   const [acceptsPart, setAcceptsPart] = useState(false);
   const lastStep = (content) => html`
     ${content}
     <p class="tools"><${Button} onClick=${onClose}>Close<//></p>`;
-  if (write.state === "applied" || write.state === "conflict" || write.isTooLarge) {
-    return lastStep(html`<${Result} revision=${revision} write=${write} />`);
+  if (write.state === "applied") {
+    return lastStep(html`
+      <p role="status">
+        Revision ${format.number(write.revision)} undid
+        ${" "}revision ${format.number(revision)}.
+      </p>`);
   }
   if (query.error) return lastStep(html`<${Failure} feeds=${[query]} />`);
   if (!plan) return lastStep(html`<${Waiting} />`);
@@ -161,7 +177,7 @@ function UndoSteps({ revision, canEdit, onClose }) {
       <${Button}
         class="button danger"
         disabled=${isPending || !isAllowed}
-        onClick=${() => run(undoChanges(plan.changes))}
+        onClick=${() => run(undoChanges(plan))}
       >
         ${isPending ? "Undoing…" : "Undo"}
       <//>
@@ -185,5 +201,5 @@ export function UndoDialog({ revision, canEdit, onClose }) {
 }
 
 /** The button that leads to the UndoDialog. */
-export const UndoButton = ({ onClick }) => html`
-  <${Button} class="button plain" onClick=${onClick}>Undo revision…<//>`;
+export const UndoButton = (attributes) => html`
+  <${Button} class="button plain" ...${attributes}>Undo revision…<//>`;

@@ -2,11 +2,10 @@
 
 import { capitalize } from "../../lib/format.js";
 import { link, navigate, topOf } from "../../lib/paths.js";
-import { html, useLayoutEffect, useState, useTimer } from "../../lib/preact.js";
-import { ChoiceLink, Icon } from "../../widgets/controls.js";
-import { NameInput } from "../../widgets/name-input.js";
+import { html } from "../../lib/preact.js";
+import { ChoiceLink } from "../../widgets/controls.js";
+import { PathFilter, Toggle } from "../../widgets/path-filter.js";
 
-const TYPING_MS = 400;
 const NO_KINDS = "none"; // A URL omits empty parameters.
 
 // The kinds of change, by effect rather than action. In v3, an expiry is a deletion.
@@ -16,13 +15,14 @@ const KINDS = {
 };
 
 /**
- * Parse a route such as "#/events?root=v3&below=a/&kinds=set,created&at=47997".
+ * Parse a route such as "#/events?root=v2&below=/a&kinds=set,created&at=47997".
  *
- * No `kinds` means all. `at` is an index to show, and `key` one of its changes. Without
- * a `root`, `below` is in v2, where it ends in a whole name unless it is `partial`.
+ * No `kinds` means all, and `at` is a v2 index to show. Without a `root`, `below` is in
+ * v2, where it ends in a whole name unless it is `partial`. In v3 it is a prefix, or
+ * one key if it is `exact`.
  */
 export function readFilter(route) {
-  const { below, kinds, at, key, partial } = route.params;
+  const { below, kinds, at, partial, exact } = route.params;
   const impliedRoot = below === undefined ? route.root : "v2";
   const root = Object.hasOwn(KINDS, route.params.root)
     ? route.params.root
@@ -31,61 +31,39 @@ export function readFilter(route) {
     root,
     below: below ?? topOf(root),
     kinds: kinds ? kinds.split(",").filter((kind) => KINDS[root].includes(kind)) : null,
-    at: Number(at) || null,
-    key,
+    at: (root === "v2" && Number(at)) || null,
+    isExact: Boolean(root === "v3" && below && exact),
     isPartial: Boolean(partial),
   };
 }
 
 /** Return the shortest link that `readFilter` parses into this filter. */
-export const filterLink = ({ root, below = topOf(root), kinds, at, key, isPartial }) =>
+export const filterLink = ({
+  root,
+  below = topOf(root),
+  kinds,
+  at,
+  isPartial,
+  isExact,
+}) =>
   link.events({
     root: root === "v2" && below !== "/" ? null : root,
     below: below === topOf(root) ? null : below,
     kinds: kinds && (kinds.join() || NO_KINDS),
     partial: root === "v2" && isPartial,
+    exact: isExact,
     at,
-    key: at && key,
   });
+
+/** Return the link to a v3 filter's History, or to one `revision` there. */
+export const historyLink = ({ below, isExact }, revision) =>
+  link.history({ below, exact: isExact, rev: revision, open: revision });
 
 /** Return whether a filter shows the changes of a kind. */
 export const showsKind = ({ kinds }, kind) => !kinds || kinds.includes(kind);
 
 const applyFilter = (filter) =>
   navigate(filterLink({ ...filter, at: null }), { replace: true });
-
-/** Return the prefix for typed text. Without its trailing space, it hides no match. */
-function typedPrefix(root, text) {
-  const prefix = text.trimEnd() || text;
-  return root === "v2" && !prefix.startsWith("/") ? `/${prefix}` : prefix;
-}
-
-function PathFilter({ filter }) {
-  const [text, setText] = useState(filter.below);
-  const below = typedPrefix(filter.root, text);
-  // The field keeps its text, because a space may be followed by the rest of a name.
-  useLayoutEffect(() => {
-    if (below !== filter.below) setText(filter.below);
-  }, [filter.below]);
-  const typingTimer = useTimer(
-    () => applyFilter({ ...filter, below, isPartial: true }),
-    TYPING_MS,
-  );
-  const onChange = (typed) => {
-    setText(typed);
-    typingTimer.restart();
-  };
-  return html`
-    <label class="field">
-      <${Icon} name="sieve" />
-      <${NameInput}
-        name=${text}
-        placeholder="Key or prefix"
-        aria-label="Key or prefix"
-        onChange=${onChange}
-      />
-    </label>`;
-}
 
 function RootFilter({ filter, roots }) {
   const links = roots.map((root) => {
@@ -106,10 +84,9 @@ function KindFilter({ filter }) {
     applyFilter({ ...filter, kinds: kinds.length === allKinds.length ? null : kinds });
   };
   const renderKind = (kind) => html`
-    <label>
-      <input type="checkbox" checked=${isShown(kind)} onChange=${() => toggle(kind)} />
+    <${Toggle} isChecked=${isShown(kind)} onChange=${() => toggle(kind)}>
       ${capitalize(kind)}
-    </label>`;
+    <//>`;
   return html`
     <fieldset class="kinds">
       <legend class="hidden-label">Event types</legend>
@@ -119,6 +96,12 @@ function KindFilter({ filter }) {
 
 /** The controls that change the `filter`. `roots` are the user's key spaces. */
 export const EventFilters = ({ filter, roots }) => html`
-  <${PathFilter} key=${filter.root} filter=${filter} />
+  <${PathFilter}
+    key=${filter.root}
+    root=${filter.root}
+    below=${filter.below}
+    isExact=${filter.isExact}
+    onChange=${(fields) => applyFilter({ ...filter, ...fields, isPartial: true })}
+  />
   ${roots.length > 1 && html`<${RootFilter} filter=${filter} roots=${roots} />`}
   <${KindFilter} filter=${filter} />`;

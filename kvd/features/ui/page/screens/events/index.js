@@ -1,10 +1,12 @@
-// The Events screen: recent key changes, followed by live ones.
+// The Events screen: key changes as they happen.
+//
+// v2 has no History screen, so its list starts with a replay of the latest indexes.
 
 import { useReportedStatus } from "../../data/query.js";
 import { storeIndex } from "../../data/session.js";
-import { REPLAYED, useWatch } from "../../data/watch.js";
+import { useWatch, V2_REPLAYED } from "../../data/watch.js";
 import { format, memberTime } from "../../lib/format.js";
-import { navigate, updateLink } from "../../lib/paths.js";
+import { INDEX_TERMS, navigate, updateLink } from "../../lib/paths.js";
 import {
   html,
   useLayoutEffect,
@@ -17,8 +19,13 @@ import { Button, Icon } from "../../widgets/controls.js";
 import { useShortcuts } from "../../widgets/keyboard.js";
 import { Name } from "../../widgets/name.js";
 import { Failure, ReadablePaths, WatchNotice } from "../../widgets/status.js";
-import { UndoDialog } from "../../widgets/undo.js";
-import { EventFilters, filterLink, readFilter, showsKind } from "./filters.js";
+import {
+  EventFilters,
+  filterLink,
+  historyLink,
+  readFilter,
+  showsKind,
+} from "./filters.js";
 import { ChangeList, scrollByRows, scrollToRow } from "./list.js";
 import { EventRate, EventsSidebar, RateChart } from "./summary.js";
 
@@ -37,13 +44,18 @@ class EventLog {
   rate = new EventRate();
   /** When the log stopped, because more rows would push out the linked one. */
   finishedAt = null;
+  openedAt = memberTime();
+  /** The log has the changes after this index. */
+  after;
   #unpublished = [];
   #filter;
   #openedIndex;
 
-  constructor(filter, openedIndex) {
+  constructor(filter, replayed) {
     this.#filter = filter;
-    this.#openedIndex = openedIndex;
+    this.#openedIndex = storeIndex(filter.root);
+    const linked = (filter.at ?? Infinity) - LINK_CONTEXT;
+    this.after = Math.max(0, Math.min(linked, this.#openedIndex - replayed));
   }
 
   addChange(change) {
@@ -86,9 +98,9 @@ class EventLog {
 
 /** Fill an EventLog from a watch that starts `replayed` indexes ago: `{log, watch}`. */
 function useEventLog(filter, replayed) {
-  const { root, below, at, isPartial } = filter;
+  const { root, below, isPartial, isExact } = filter;
   const log = useMemo(
-    () => new EventLog(filter, storeIndex(root)),
+    () => new EventLog(filter, replayed),
     [filterLink(filter), replayed],
   );
   const [, rerender] = useState();
@@ -96,10 +108,10 @@ function useEventLog(filter, replayed) {
   const target = !log.finishedAt && {
     root,
     path: below,
-    recursive: true,
+    recursive: !isExact,
     isPartial,
     withPrevious: true,
-    after: Math.min((at ?? Infinity) - LINK_CONTEXT, storeIndex(root) - replayed),
+    after: log.after,
     onChanges(changes) {
       for (const change of changes) log.addChange(change);
       renderTimer.start();
@@ -136,10 +148,7 @@ function usePointerActivity() {
 
 /** Expand the row that the URL links to, and keep it in place as newer ones arrive. */
 function useLinkedRow({ log, filter, rows, scrollerRef, expanded }, setExpanded) {
-  const { at, key } = filter;
-  const position = rows.findIndex(
-    ({ index, path, note }) => index === at && !note && path === (key ?? path),
-  );
+  const position = rows.findIndex(({ index, note }) => index === filter.at && !note);
   const previous = useRef(position);
   useLayoutEffect(() => {
     setExpanded(rows[position] ?? null);
@@ -185,8 +194,8 @@ function usePausableList(log, filter) {
   const onToggle = (row) => {
     const next = row === expanded ? null : row;
     setExpanded(next);
-    // The URL links to this event, without a navigation that would restart the watch.
-    updateLink(filterLink({ ...filter, at: next?.index, key: next?.path }));
+    // The URL links to a v2 event, without a navigation that would restart the watch.
+    if (filter.root === "v2") updateLink(filterLink({ ...filter, at: next?.index }));
   };
   const pause = () => setPausedByUser(true);
   const resume = () => {
@@ -206,7 +215,7 @@ function usePausableList(log, filter) {
   // A list with a linked row grows, but above the rows that are in view.
   const unseen = filter.at ? log.liveTotal : log.snapshot.total - total;
   useReportedPause(isPaused && unseen > 0);
-  return { list, isPaused, unseen, pause, resume };
+  return { list, total, isPaused, unseen, pause, resume };
 }
 
 function PauseButton({ isPaused, unseen, pause, resume }) {
@@ -236,21 +245,39 @@ function WatchStatus({ filter, log, watch }) {
     return html`<p class="apart dim">No event type is selected.</p>`;
   }
   if (log.snapshot.total) return null;
-  const place = filter.below
-    ? html`under <span class="mono"><${Name} text=${filter.below} /></span>`
-    : "here";
-  return html`
-    <p class="apart dim">
-      No recent changes ${place}. New changes appear as they happen.
-    </p>`;
+  const name = html`<span class="mono"><${Name} text=${filter.below} /></span>`;
+  const place = filter.below && html` ${filter.isExact ? "of" : "under"} ${name}`;
+  return html`<p class="apart dim">Waiting for changes${place}.</p>`;
 }
 
-function Events({ route, me, canEdit }) {
+/** Where the list starts, what it has dropped, and the way to earlier changes. */
+function LogExtent({ filter, log, total, onLoadEarlier }) {
+  const { root } = filter;
+  const start = `${INDEX_TERMS[root]} ${format.number(log.after + 1)}`;
+  const dropped = html`
+    <b>
+      Only the newest ${format.number(ROWS_MAX)} of ${format.number(total)} events
+      ${" "}are kept.
+    </b>`;
+  const historyButton = html`
+    <a class="button" href=${historyLink(filter)}>Earlier changes in History</a>`;
+  const loadButton = html`
+    <${Button} disabled=${!onLoadEarlier} onClick=${onLoadEarlier}>Load earlier<//>`;
+  return html`
+    <div class="extent">
+      <p>
+        Watching since ${format.moment(log.openedAt)}, from ${start}.
+        ${" "}${total > ROWS_MAX && dropped}
+      </p>
+      ${root === "v3" ? historyButton : loadButton}
+    </div>`;
+}
+
+function Events({ route, me }) {
   const filter = readFilter(route);
-  const [reviewed, setReviewed] = useState(null);
-  const [replayed, setReplayed] = useState(REPLAYED);
-  const { log, watch } = useEventLog(filter, replayed);
-  const { list, ...pausing } = usePausableList(log, filter);
+  const [replayed, setReplayed] = useState(V2_REPLAYED);
+  const { log, watch } = useEventLog(filter, filter.root === "v2" ? replayed : 0);
+  const { list, total, ...pausing } = usePausableList(log, filter);
   const hasEarlier =
     !filter.at &&
     replayed < storeIndex(filter.root) &&
@@ -260,32 +287,25 @@ function Events({ route, me, canEdit }) {
     pausing.resume();
     setReplayed(replayed * EARLIER_FACTOR);
   };
-  const undoDialog = html`
-    <${UndoDialog}
-      revision=${reviewed}
-      canEdit=${canEdit}
-      onClose=${() => setReviewed(null)}
-    />`;
   return html`
     <main class="screen" id="events" aria-label="Events">
       <div class="stream">
         <h1 class="hidden-label">Events</h1>
         <div class="sieve">
           <${EventFilters} filter=${filter} roots=${me.roots} />
-          <${Button} disabled=${!hasEarlier} onClick=${loadEarlier}>Load earlier<//>
           <${PauseButton} ...${pausing} />
         </div>
         <${RateChart} rate=${log.rate} isLive=${watch.state === "live"} />
-        <${ChangeList}
-          root=${filter.root}
-          below=${filter.below}
-          onUndo=${canEdit && filter.root === "v3" && setReviewed}
-          ...${list}
-        />
+        <${ChangeList} filter=${filter} ...${list} />
         <${WatchStatus} filter=${filter} log=${log} watch=${watch} />
+        <${LogExtent}
+          filter=${filter}
+          log=${log}
+          total=${total}
+          onLoadEarlier=${hasEarlier && loadEarlier}
+        />
       </div>
       <${EventsSidebar} filter=${filter} rows=${list.rows} />
-      ${reviewed && undoDialog}
     </main>`;
 }
 

@@ -6,14 +6,14 @@ import { capitalize, clamp, format } from "../../lib/format.js";
 import { diffValues } from "../../lib/lines.js";
 import { INDEX_TERMS, link } from "../../lib/paths.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../../lib/preact.js";
+import { BeforeLost } from "../../widgets/history.js";
 import { keyHandler, useShortcuts } from "../../widgets/keyboard.js";
 import { ClippedName, Name } from "../../widgets/name.js";
 import { CAUSES, StampText } from "../../widgets/stamp.js";
-import { UndoButton } from "../../widgets/undo.js";
 import { Diff } from "../../widgets/value.js";
 import { rowPadding, useVirtualList } from "../../widgets/virtual-list.js";
+import { historyLink } from "./filters.js";
 
-const ROW_PX = 25; // --row in the style sheet
 const CURRENT_ROW_ID = "current-change";
 const ROWS_ABOVE_TARGET = 4;
 const INITIAL_DETAIL_SLOTS = 4;
@@ -22,14 +22,18 @@ const COMPARED_BYTES_MAX = 20_000;
 const COMMON_PREFIX_MAX = 24;
 const COMMON_PREFIX_KEPT = 8;
 
+// As in the style sheet, which gives a row two lines on a phone.
+const phone = matchMedia("(max-width: 760px)");
+const rowPx = () => (phone.matches ? 44 : 25);
+
 /** Scroll the list so that the row at a position is near its top. */
 export function scrollToRow(scroller, position) {
-  scroller.scrollTop = (position - ROWS_ABOVE_TARGET) * ROW_PX;
+  scroller.scrollTop = (position - ROWS_ABOVE_TARGET) * rowPx();
 }
 
 /** Scroll the list down by a number of rows. */
 export function scrollByRows(scroller, count) {
-  scroller.scrollTop += count * ROW_PX;
+  scroller.scrollTop += count * rowPx();
 }
 
 function formatTime(ms) {
@@ -112,8 +116,8 @@ function Row({ row, stamp, position, isCurrent, isExpanded, onClick, children })
     ${isExpanded && children}`;
 }
 
-function FullChange({ dir, before, after }) {
-  if (dir) return null;
+function FullChange({ root, dir, before, after }) {
+  if (dir || !(before || after)) return null;
   if (!isOmitted(before) && !isOmitted(after)) {
     return html`<${Diff} before=${before?.text} after=${after?.text} />`;
   }
@@ -121,36 +125,40 @@ function FullChange({ dir, before, after }) {
     before && `${format.bytes(before.size)} before`,
     after && `${format.bytes(after.size)} after`,
   ];
-  return html`<p class="dim">Not shown: ${sizes.filter(Boolean).join(", ")}.</p>`;
+  return html`
+    <p class="dim">
+      Not shown: ${sizes.filter(Boolean).join(", ")}.
+      ${" "}${root === "v3" ? "History" : "The key's page"} compares long texts.
+    </p>`;
 }
 
-/**
- * The panel below an expanded row. `onResize` gets the slots that its content needs.
- * `onUndo`, if given, gets the revision to undo.
- */
-function Details({ row, stamp, slots, onResize, onUndo }) {
+/** The panel below an expanded row. `onResize` gets the slots that it needs. */
+function Details({ row, stamp, filter, slots, onResize }) {
   const contentRef = useRef(null);
   useLayoutEffect(() => {
     const content = contentRef.current;
     const observer = new ResizeObserver(() =>
-      onResize(Math.ceil(content.offsetHeight / ROW_PX)),
+      onResize(Math.ceil(content.offsetHeight / rowPx())),
     );
     observer.observe(content);
     return () => observer.disconnect();
   }, []);
   const index = format.number(row.index);
   const ttl = row.ttl ? `, TTL ${format.duration(row.ttl)}` : "";
+  const revisionLink = html`
+    <a href=${historyLink(filter, row.index)}>Show or undo in History</a>`;
   return html`
-    <div role="row" style=${{ height: `${slots * ROW_PX}px` }}>
+    <div role="row" style=${{ height: `${slots * rowPx()}px` }}>
       <div class="more" role="gridcell" ref=${contentRef}>
         <p class="dim narrow">
           <${Name} text=${row.path} />, ${INDEX_TERMS[row.root]} ${index}${ttl}
         </p>
         ${stamp && html`<p class="dim"><${StampText} stamp=${stamp} /></p>`}
+        ${row.isBeforeLost && html`<${BeforeLost} />`}
         <${FullChange} ...${row} />
         <p class="on">
           <a href=${link.keys(row.root, row.path)}>Go to this key</a>
-          ${onUndo && html`<${UndoButton} onClick=${() => onUndo(row.index)} />`}
+          ${row.root === "v3" && revisionLink}
         </p>
       </div>
     </div>`;
@@ -173,12 +181,12 @@ function Headings({ root }) {
 function useExpandableList(rows, expanded, detailSlots) {
   const position = rows.indexOf(expanded);
   const extra = position < 0 ? 0 : detailSlots;
-  const slots = useVirtualList(rows.length + extra, ROW_PX);
+  const slots = useVirtualList(rows.length + extra, rowPx());
   const rowAt = (slot) => (slot <= position ? slot : Math.max(position, slot - extra));
   const slotOf = (row) => (row > position ? row + extra : row);
   const first = rowAt(slots.first);
   const end = rowAt(slots.end - 1) + 1;
-  const padding = rowPadding(slotOf(first), rows.length + extra - slotOf(end), ROW_PX);
+  const padding = rowPadding(slotOf(first), rows.length + extra - slotOf(end), rowPx());
   return { listRef: slots.listRef, first, end, padding };
 }
 
@@ -218,10 +226,11 @@ function useRowCursor({ scrollerRef, rows, expanded, onToggle }, first) {
  * The visible `rows`, of which `expanded` is followed by its details.
  *
  * `onToggle` gets a row to expand or collapse. `onScrolled` gets whether the newest row
- * has left the view. `below` is the watched path.
+ * has left the view.
  */
 export function ChangeList(props) {
-  const { root, scrollerRef, rows, expanded, onPointerMove, onScrolled } = props;
+  const { filter, scrollerRef, rows, expanded, onPointerMove, onScrolled } = props;
+  const { root } = filter;
   const [detailSlots, setDetailSlots] = useState(INITIAL_DETAIL_SLOTS);
   const { listRef, first, end, padding } = useExpandableList(
     rows,
@@ -231,7 +240,7 @@ export function ChangeList(props) {
   const { current, toggle, onKeyDown } = useRowCursor(props, first);
   const visible = rows.slice(first, end);
   const stamps = useStamps(
-    props.below,
+    filter,
     visible.filter((row) => row.root === "v3"),
   );
   const renderRow = (row, offset) => html`
@@ -247,9 +256,9 @@ export function ChangeList(props) {
       <${Details}
         row=${row}
         stamp=${stamps.get(row.index)}
+        filter=${filter}
         slots=${detailSlots}
         onResize=${setDetailSlots}
-        onUndo=${props.onUndo}
       />
     <//>`;
   return html`
@@ -263,7 +272,7 @@ export function ChangeList(props) {
       aria-activedescendant=${visible.includes(current) ? CURRENT_ROW_ID : null}
       onKeyDown=${onKeyDown}
       onPointerMove=${onPointerMove}
-      onScroll=${(event) => onScrolled(event.target.scrollTop > ROW_PX)}
+      onScroll=${(event) => onScrolled(event.target.scrollTop > rowPx())}
     >
       <${Headings} root=${root} />
       <div role="rowgroup" ref=${listRef} style=${padding}>

@@ -112,9 +112,12 @@ function BusiestDirectories({ root, rows }) {
     </section>`;
 }
 
-function watchCommand({ root, below, isPartial }, index) {
+function watchCommand({ root, below, isPartial, isExact }, index) {
   const watch = `${kvctl(root)} watch`;
-  if (root === "v3") return `${watch} --prefix --rev ${index + 1} ${shellQuote(below)}`;
+  if (root === "v3") {
+    const scope = isExact ? "" : " --prefix";
+    return `${watch}${scope} --rev ${index + 1} ${shellQuote(below)}`;
+  }
   const path = shellQuote(stores.v2.watchedPath({ path: below, isPartial }));
   return `${watch} --recursive --forever --after-index ${index} ${path}`;
 }

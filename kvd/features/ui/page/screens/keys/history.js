@@ -1,56 +1,51 @@
-// The history of a key.
+// The history of a key, below its value.
 
-import { HISTORY_MAX } from "../../data/entry.js";
-import { REPLAYED } from "../../data/watch.js";
-import { isCopyable, isOmitted } from "../../lib/bytes.js";
+import { V2_HISTORY_MAX } from "../../data/entry.js";
+import { historySource } from "../../data/history.js";
+import { useQuery } from "../../data/query.js";
+import { V2_REPLAYED } from "../../data/watch.js";
+import { isCopyable } from "../../lib/bytes.js";
 import { format } from "../../lib/format.js";
-import { html, useState } from "../../lib/preact.js";
-import { Button } from "../../widgets/controls.js";
+import { isPrefix, link } from "../../lib/paths.js";
+import { html, useLayoutEffect, useRef, useState } from "../../lib/preact.js";
+import { HistoryExtent, HistoryPager, ValueChange } from "../../widgets/history.js";
 import { Name } from "../../widgets/name.js";
 import { StampText } from "../../widgets/stamp.js";
 import { WatchNotice } from "../../widgets/status.js";
 import { UndoButton, UndoDialog } from "../../widgets/undo.js";
-import { Diff } from "../../widgets/value.js";
 import { Heading } from "./content.js";
 
-const CHANGE_LINES = 12;
-const COMPARED_BYTES_MAX = 256_000;
 const DIRECTORY_EFFECTS = {
   created: "was created",
   set: "was updated",
   deleted: "was deleted, with all of its keys",
   expired: "expired, with all of its keys",
 };
-const HISTORY_SCOPES = {
-  v2: `among the store's last ${REPLAYED} writes and later ones`,
-  v3: "since the last compaction",
-};
 
-function ValueChange({ dir, path, kind, before, after }) {
-  const [isRequested, setRequested] = useState(false);
-  if (dir) {
-    const name = html`<${Name} text=${path} />`;
-    return html`<p>The directory ${name} ${DIRECTORY_EFFECTS[kind]}.</p>`;
-  }
-  const sizes = [before, after].filter(Boolean).map(({ size }) => format.bytes(size));
-  if (isOmitted(before) || isOmitted(after)) return html`<p>${sizes.join(" → ")}</p>`;
-  if (!isRequested && (before?.size ?? 0) + (after?.size ?? 0) > COMPARED_BYTES_MAX) {
-    return html`
-      <p>${sizes.join(" → ")}</p>
-      <${Button} class="button plain" onClick=${() => setRequested(true)}>
-        Show diff
-      <//>`;
-  }
-  return html`
-    <${Diff} before=${before?.text} after=${after?.text} linesMax=${CHANGE_LINES} />`;
+/**
+ * Keep the page of a v3 key's history that starts at the revision `newest`, or else at
+ * the present. Returns `{filter, page, error}`, or nothing for any other Entry.
+ */
+export function useV3History(entry, newest) {
+  const hasHistory = entry?.root === "v3" && !isPrefix("v3", entry.path);
+  const filter = { below: entry?.path, isExact: true, newest };
+  const isBehind = (page) => !newest && page.newest < (entry.modified ?? entry.index);
+  const { data: page, error } = useQuery(
+    hasHistory && historySource(filter, { withValues: true, isBehind }),
+  );
+  return hasHistory ? { filter, page, error } : undefined;
 }
 
-function HistoryItem({ change, onRestore, onUndo }) {
-  const { index, action, version, stamp, before, after } = change;
+function HistoryItem({ change, stamp, onRestore, onUndo }) {
+  const { index, action, version, dir, path, kind, before, after } = change;
   const restoreButton = html`
     <button class="button plain" onClick=${() => onRestore(change)}>
       Restore
     </button>`;
+  const effect = dir
+    ? html`<p>The directory <${Name} text=${path} /> ${DIRECTORY_EFFECTS[kind]}.</p>`
+    : html`<${ValueChange} ...${change} />`;
+  const hasOneSide = !(before && after) && !change.isBeforeLost;
   return html`
     <li>
       <span class="dim" title=${version && `Version ${version}`}>
@@ -58,66 +53,84 @@ function HistoryItem({ change, onRestore, onUndo }) {
       </span>
       <div>
         ${stamp && html`<p class="dim"><${StampText} stamp=${stamp} /></p>`}
-        ${!(before && after) && html`<span class="dim">${action}</span>`}
-        <${ValueChange} ...${change} />
+        ${hasOneSide && html`<span class="dim">${action}</span>`}
+        ${effect}
         ${onRestore && isCopyable(after) && restoreButton}
         ${onUndo && html`<${UndoButton} onClick=${() => onUndo(index)} />`}
       </div>
     </li>`;
 }
 
-function describeHistory(root, { changes, isComplete, error, watch, loadOlder }) {
-  if (watch?.state === "paused") return "Not current";
-  if (error) return `Could not be loaded. ${error.message}`;
-  if (loadOlder) return `The last ${format.count(changes.length, "change")}`;
-  if (!isComplete) return "Loading…";
-  if (changes.length === HISTORY_MAX) return `The last ${HISTORY_MAX} changes`;
-  return `${format.count(changes.length, "change")} ${HISTORY_SCOPES[root]}`;
+function describeV2History({ changes, watch }) {
+  if (watch.state === "paused") return "Not current";
+  if (watch.error) return `Could not be loaded. ${watch.error.message}`;
+  if (watch.state !== "live") return "Loading…";
+  if (changes.length === V2_HISTORY_MAX) return `The last ${V2_HISTORY_MAX} changes`;
+  const scope = `among the store's last ${V2_REPLAYED} writes and later ones`;
+  return `${format.count(changes.length, "change")} ${scope}`;
 }
 
-function CompactionNote({ history: { changes, compacted } }) {
-  if (!compacted) return null;
-  // Before its first version, the key may have existed and been deleted.
-  const isCertain = changes.at(-1)?.version > 1;
-  return html`
-    <p class="dim on">
-      A compaction at revision ${format.number(compacted)} has discarded
-      ${isCertain ? " the" : " any"} older changes of this key.
-    </p>`;
-}
-
-/**
- * The `history` from `useEntry`. If the user `canEdit`, a v3 revision can be reviewed,
- * and `onRestore` gets the Change to restore.
- */
-export function KeyHistory({ entry, history, canEdit, onRestore }) {
-  const [reviewed, setReviewed] = useState(null);
-  const compactionNote = html`<${CompactionNote} history=${history} />`;
-  const hasNeverExisted =
-    entry.kind === "missing" && history.isComplete && !history.changes.length;
-  if (hasNeverExisted) return compactionNote;
-  const canUndo = canEdit && entry.root === "v3";
-  const isPaused = history.watch?.state === "paused";
+/** A v2 key's `history` from `useEntry`. `onRestore`, if given, gets a Change. */
+export function V2History({ entry, history, onRestore }) {
+  const { changes, watch } = history;
+  if (entry.kind === "missing" && watch.state === "live" && !changes.length)
+    return null;
   const renderChange = (change) => html`
     <${HistoryItem}
       key=${change.index}
       change=${change}
-      onRestore=${canEdit && change.index !== entry.modified && onRestore}
-      onUndo=${canUndo && change.index > history.compacted && setReviewed}
+      onRestore=${change.index !== entry.modified && onRestore}
     />`;
-  const olderButton = html`
-    <${Button} onClick=${history.loadOlder}>Load older changes<//>`;
+  return html`
+    <${Heading} title="History" note=${describeV2History(history)} />
+    ${watch.state === "paused" && html`<${WatchNotice} watch=${watch} />`}
+    <ol class="changes">${changes.map(renderChange)}</ol>`;
+}
+
+function describeV3History({ filter, page, error }) {
+  if (error) return `Could not be loaded. ${error.message}`;
+  if (!page || page.end === "reading") return "Loading…";
+  const count = format.count(page.revisions.length, "change");
+  if (filter.newest) return `${count} up to revision ${format.number(page.newest)}`;
+  return page.end === "more" ? `The last ${count}` : count;
+}
+
+/** A v3 key's `history` from `useV3History`. With `onRestore`, it also offers undo. */
+export function V3History({ entry, history, onRestore }) {
+  const { filter, page } = history;
+  const [reviewed, setReviewed] = useState(null);
+  const section = useRef(null);
+  useLayoutEffect(() => {
+    if (filter.newest) section.current?.scrollIntoView();
+  }, [filter.newest, Boolean(page)]);
+  const isEmpty = page?.end === "start" && !page.revisions.length && !filter.newest;
+  if (entry.kind === "missing" && isEmpty) return null;
+  const renderRevision = ({ index, first, stamp }) => html`
+    <${HistoryItem}
+      key=${index}
+      change=${first}
+      stamp=${stamp}
+      onRestore=${index !== entry.modified && onRestore}
+      onUndo=${onRestore && index > page.compacted && setReviewed}
+    />`;
   const undoDialog = html`
     <${UndoDialog}
       revision=${reviewed}
-      canEdit=${canEdit}
+      canEdit=${Boolean(onRestore)}
       onClose=${() => setReviewed(null)}
     />`;
   return html`
-    <${Heading} title="History" note=${describeHistory(entry.root, history)} />
-    ${isPaused && html`<${WatchNotice} watch=${history.watch} />`}
-    <ol class="changes">${history.changes.map(renderChange)}</ol>
-    ${history.loadOlder && olderButton}
-    ${compactionNote}
+    <section ref=${section}>
+      <${Heading} title="History" note=${describeV3History(history)} />
+      <ol class="changes">${page?.revisions.map(renderRevision)}</ol>
+      <div class="extent">
+        <p>${page && html`<${HistoryExtent} page=${page} filter=${filter} />`}</p>
+        <${HistoryPager}
+          page=${page}
+          filter=${filter}
+          linkTo=${(rev) => link.keys("v3", entry.path, { rev })}
+        />
+      </div>
+    </section>
     ${reviewed && undoDialog}`;
 }

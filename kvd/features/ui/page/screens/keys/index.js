@@ -3,12 +3,13 @@
 import { useEntry } from "../../data/entry.js";
 import { useExpiringEntry } from "../../data/keys.js";
 import { nameText } from "../../lib/names.js";
-import { topOf } from "../../lib/paths.js";
+import { positiveInteger, topOf } from "../../lib/paths.js";
 import { html, useLayoutEffect, useState, useTimer } from "../../lib/preact.js";
 import { Icon } from "../../widgets/controls.js";
 import { Name } from "../../widgets/name.js";
 import { ManualRefresh } from "../../widgets/status.js";
 import { About } from "./about.js";
+import { useV3History } from "./history.js";
 import { Panel } from "./panel.js";
 import { Tree } from "./tree.js";
 import { isSamePlace, placeId, useKeyTree } from "./tree-model.js";
@@ -51,7 +52,8 @@ function LargeDirectories({ rows, listed }) {
 }
 
 function Keys({ route, me, canEdit }) {
-  const { entry, query, history, readWithQuorum } = useEntry(route.root, route.path);
+  const { entry, query, v2History, readWithQuorum } = useEntry(route.root, route.path);
+  const v3History = useV3History(entry, positiveInteger(route.params.rev));
   const { rows, directory, setOpen, setMatch } = useKeyTree(me.roots, route, entry);
   const expiring = useExpiringEntry(entry);
   const listed = entry?.kind === "directory" ? directory : null;
@@ -75,7 +77,7 @@ function Keys({ route, me, canEdit }) {
         entry=${entry}
         expiring=${expiring}
         query=${query}
-        history=${history}
+        history=${v3History ?? v2History}
         directory=${directory}
         me=${me}
         canEdit=${canEdit}
@@ -100,6 +102,7 @@ export const keysScreen = {
     ["← →", "collapse or expand"],
     ["Enter", "open"],
     ["u", "go to the parent"],
+    ["h", "history"],
     ["w", "watch"],
     ["y", "copy the path"],
     ["e", "edit (if enabled)"],
