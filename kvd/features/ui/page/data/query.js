@@ -318,6 +318,15 @@ export function useReportedStatus(status) {
   }, [status]);
 }
 
+/** Keep the page from saying "Live" while a list `isHoldingBack` new changes. */
+export function useReportedPause(isHoldingBack) {
+  const status = useMemo(
+    () => (isHoldingBack ? { state: "paused", currentAt: Date.now() } : undefined),
+    [isHoldingBack],
+  );
+  useReportedStatus(status);
+}
+
 /**
  * Summarize all that is on the screen. Old data was last current at the time `since`.
  *

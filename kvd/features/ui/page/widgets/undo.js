@@ -28,7 +28,7 @@ const OBSTACLES = {
   empty: "This revision changed no key that you may read.",
   "too-large": "This revision is too large for one transaction.",
   conflict:
-    "Keys have changed since this revision, and an undo would discard that. " +
+    "The undo would discard later changes to these keys. " +
     "To overwrite one anyway, restore its earlier value on its own page.",
   denied: "You may not write these keys.",
 };

@@ -2,7 +2,7 @@
 //
 // v2 has no History screen, so its list starts with a replay of the latest indexes.
 
-import { useReportedStatus } from "../../data/query.js";
+import { useReportedPause, useReportedStatus } from "../../data/query.js";
 import { storeIndex } from "../../data/session.js";
 import { useWatch, V2_REPLAYED } from "../../data/watch.js";
 import { format, memberTime } from "../../lib/format.js";
@@ -163,15 +163,6 @@ function useLinkedRow({ log, filter, rows, scrollerRef, expanded }, setExpanded)
   useLayoutEffect(() => {
     if (isExpanded) scrollToRow(scrollerRef.current, position);
   }, [isExpanded]);
-}
-
-/** Keep the page from saying "Live" while the list `isHoldingBack` new events. */
-function useReportedPause(isHoldingBack) {
-  const status = useMemo(
-    () => (isHoldingBack ? { state: "paused", currentAt: Date.now() } : undefined),
-    [isHoldingBack],
-  );
-  useReportedStatus(status);
 }
 
 /**

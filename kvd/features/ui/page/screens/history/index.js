@@ -2,7 +2,7 @@
 
 import { historySource } from "../../data/history.js";
 import { isBehindStore } from "../../data/keys.js";
-import { useQuery } from "../../data/query.js";
+import { useQuery, useReportedPause } from "../../data/query.js";
 import { link, positiveInteger } from "../../lib/paths.js";
 import { html, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
@@ -27,7 +27,9 @@ function NewChanges({ query, filter }) {
     !revisions.length && isBehindStore("v3")({ index: newest }, ageMs);
   const later = { ...filter, oldest: page.newest + 1 };
   const { data } = useQuery(historySource(later, { size: 1, isBehind }));
-  if (!data?.revisions.length) return null;
+  const hasNewChanges = data?.revisions.length > 0;
+  useReportedPause(hasNewChanges);
+  if (!hasNewChanges) return null;
   return html`
     <${Button} disabled=${query.isRefreshing} onClick=${query.refresh}>
       Show new changes

@@ -26,6 +26,7 @@ import {
 import { useVirtualList } from "../../widgets/virtual-list.js";
 
 const ROW_PX = 29;
+const SAMPLED_NAMES = 200;
 const HIDDEN_KEYS_HINT =
   "Hidden keys (names that start with _) are not listed. " +
   "Enter the full path to open one.";
@@ -75,6 +76,16 @@ function EntryRow({ child, prefix, position, cutsStart }) {
 const LastRow = ({ query }) => html`
   <div role="row"><span role="cell"><${PendingRows} query=${query} /></span></div>`;
 
+/** Return the length of the longest and of a typical name, for the style sheet. */
+function nameLengths(items, prefix) {
+  const lengths = items.map(({ child }) => prefix.length + (child?.name.length ?? 0));
+  const sample = lengths.slice(0, SAMPLED_NAMES).sort((a, b) => a - b);
+  return {
+    "--longest-name": lengths.reduce((a, b) => Math.max(a, b)),
+    "--typical-name": sample[Math.floor((sample.length - 1) / 2)],
+  };
+}
+
 function EntryTable({ items, isComplete, prefix }) {
   const { listRef, first, end, padding } = useVirtualList(items.length, ROW_PX);
   const visible = items.slice(first, end);
@@ -90,16 +101,12 @@ function EntryTable({ items, isComplete, prefix }) {
         cutsStart=${prefix !== "" || differsAtEnd(items, first + offset)}
       />`;
   };
-  const longestName = items.reduce(
-    (length, { child }) => Math.max(length, child?.name.length ?? 0),
-    0,
-  );
   const rowCount = isComplete ? items.length + 1 : -1;
   return html`
     <div
       class="entries"
       role="table"
-      style=${{ "--name-length": prefix.length + longestName }}
+      style=${nameLengths(items, prefix)}
       aria-label="Entries"
       aria-rowcount=${rowCount}
     >
