@@ -131,7 +131,7 @@ def test_signing_in_as_a_v3_user_opens_the_list_of_v3_keys(visit, member):
     page.get_by_label("Password").fill("secret")
     page.keyboard.press("Enter")
     expect(page.get_by_role("table", name="Entries")).to_contain_text("hello")
-    page.get_by_role("link", name="History").click()
+    page.get_by_role("link", name="History").first.click()
     expect(page.locator("#history")).to_contain_text("greeting")
 
 
