@@ -15,6 +15,7 @@ from tests.simulator.member import Factories
 from tests.simulator.scenarios.mutants_helpers import expect
 
 
+@pytest.mark.exhaustive
 def test_simulator_finds_bootstrap_entries_that_differ_between_members(monkeypatch):
     """Each member's configuration has different names, so their logs diverge."""
     initial_members = start.initial_member_records
@@ -34,6 +35,7 @@ def test_simulator_finds_bootstrap_entries_that_differ_between_members(monkeypat
     expect("log matching: . has another entry 1", faults=("kill",))
 
 
+@pytest.mark.exhaustive
 def test_simulator_finds_restart_of_a_joined_member_rejected_as_a_duplicate_join(
     monkeypatch,
 ):

@@ -6,7 +6,7 @@ from kvd.replica.storage import recovery, segments
 from kvd.replica.storage.tail import START
 from tests.simulator.scenarios.mutants_helpers import expect_in_ordinary_seeds
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.exhaustive]
 
 
 def flips_bits(plan):

@@ -96,6 +96,7 @@ def test_read_replica_that_restarts_without_its_option_warns_and_keeps_its_role(
     assert scenario.lead().raft.configuration.voters == {1, 2, 3}
 
 
+@pytest.mark.exhaustive
 def test_simulator_finds_a_read_replica_that_skips_the_read_index(monkeypatch):
     read_index = Node.read_index
 

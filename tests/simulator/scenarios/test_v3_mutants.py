@@ -16,6 +16,8 @@ from kvd.store.protobuf.messages import WatchResponse
 from tests.simulator.scenarios.mutants_helpers import expect, expect_in_ordinary_seeds
 from tests.simulator.simulated_member import Tuning
 
+pytestmark = pytest.mark.exhaustive
+
 MANY_SNAPSHOTS = Tuning(snapshot_count=10, catchup_entries=0, segment_bytes=1024)
 
 
