@@ -88,7 +88,6 @@ ROWS = [
         "no paused jobs",
         Setup.SOURCE,
         items=1000,
-        goal=4,
         peer_server=Implementation.KVD,
     ),
 ]
