@@ -539,7 +539,7 @@ def test_audit_log_records_writes_and_reopens_on_sighup(harness, monkeypatch, tm
     harness.process.hangup()
     metrics = harness.fetch(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
     assert b"\nkvd_audit_lines_lost_total 0\n" in metrics
-    harness.fetch(PUT.replace(b"PUT", b"DELETE"))
+    harness.fetch(b"DELETE /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\n")
     harness.stop()
     assert b'"deleted":["/a"],"index":' in file.read_bytes()
 

@@ -27,6 +27,7 @@ SETUP = (
         "3 user add root:pw",
         "3 user grant-role root r",
         "3 role grant-permission r read k",
+        "3 drain /services/web/1 --absent",
     ),
 )
 EXAMPLES = {
@@ -46,6 +47,10 @@ EXAMPLES = {
     "3 history": "/k",
     "3 undo": "2",
     "3 watch": "/k --rev 1",
+    "3 drain": "/services/web/2 --absent",
+    "3 undrain": "/services/web/1",
+    "3 auth apply": "accounts.yml",
+    "3 auth who-can": "k",
     "3 apply": "tree /app/",
     "2 export": "new.jsonl",
     "3 export": "new.jsonl",
@@ -92,6 +97,7 @@ def test_command_with_json_prints_nothing_else(name, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("tree").mkdir()
     Path("tree/file").write_text("1")
+    Path("accounts.yml").write_text("{roles: {new: []}, users: {}}")
     for api in "23":
         Path(f"{api}.jsonl").write_bytes(export_file(api=api))
     for line in SETUP:
