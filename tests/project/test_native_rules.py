@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from importlib import import_module
 from typing import Protocol
 
+import pytest
 from mypyc.common import FAST_ISINSTANCE_MAX_SUBCLASSES
 
 from kvd.errors import KvdError
@@ -56,6 +57,7 @@ def test_subpackages_of_a_fully_compiled_package_are_compiled_too():
     assert expected.difference(*listed.values()) == set()
 
 
+@pytest.mark.slow
 def test_compiled_modules_have_no_slice_bounds_with_side_effects():
     """mypyc may evaluate slice bounds twice (see ``docs/design/native-build.rst``)."""
     harmless = (
@@ -124,6 +126,7 @@ def instantiable_subclasses(base):
             yield subclass
 
 
+@pytest.mark.slow
 def test_no_interpreted_class_inherits_from_a_compiled_one():
     """Natively, such a class cannot be instantiated, or is not seen as a subclass."""
     for path in (ROOT / "kvd").rglob("*.py"):

@@ -62,6 +62,7 @@ def run(tmp_path, monkeypatch, runs_checks):
     return run
 
 
+@pytest.mark.slow
 def test_resumed_run_repeats_only_the_check_that_failed(run, capsys):
     Path("broken-manual").touch()
     assert run() == (1, ALL)
@@ -70,6 +71,7 @@ def test_resumed_run_repeats_only_the_check_that_failed(run, capsys):
     assert run() == (0, {"manual"})
 
 
+@pytest.mark.slow
 def test_resumed_run_repeats_each_check_that_a_later_commit_can_affect(run):
     run()
     commit("docs/page.txt", "new")
@@ -78,6 +80,7 @@ def test_resumed_run_repeats_each_check_that_a_later_commit_can_affect(run):
     assert run() == (0, {"server1", "build", "install"})
 
 
+@pytest.mark.slow
 def test_new_checkout_finds_the_results_but_rebuilds_the_packages(run, monkeypatch):
     run()
     git("add", RESULTS)
@@ -88,6 +91,7 @@ def test_new_checkout_finds_the_results_but_rebuilds_the_packages(run, monkeypat
     assert run() == (0, {"build", "install"})
 
 
+@pytest.mark.slow
 def test_packages_are_installed_again_whenever_they_have_changed(run):
     run()
     assert run("--again=build") == (0, {"build", "install"})
@@ -97,6 +101,7 @@ def test_packages_are_installed_again_whenever_they_have_changed(run):
     assert run("--only=install") == (1, {"install"})
 
 
+@pytest.mark.slow
 def test_repeated_check_that_fails_loses_its_earlier_pass(run):
     run()
     Path("broken-server").touch()
@@ -104,6 +109,7 @@ def test_repeated_check_that_fails_loses_its_earlier_pass(run):
     assert run() == (1, {"server1"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("editor", ["manual", "install"])
 def test_check_does_not_count_if_its_inputs_change_during_the_run(run, editor):
     commit("docs/page.txt", "text")
@@ -120,6 +126,7 @@ def test_partial_run_fails_while_other_checks_have_not_passed(run, capsys):
     assert capsys.readouterr().out.count("has not passed") == 3
 
 
+@pytest.mark.slow
 def test_full_run_counts_for_a_shortened_one_but_not_the_reverse(run):
     run()
     assert run("--full") == (0, {"server60"})

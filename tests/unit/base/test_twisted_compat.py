@@ -92,6 +92,7 @@ def private_uses(nodes, inherited=frozenset()):
                 yield text
 
 
+@pytest.mark.slow
 def test_only_the_twisted_compat_module_uses_private_names_of_libraries():
     sources = {
         path.relative_to(ROOT).as_posix(): source_nodes(path)

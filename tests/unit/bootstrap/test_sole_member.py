@@ -70,6 +70,7 @@ def beside_only_a_replica(cluster):
     cluster.add_learner(cluster.others[0], read_replica=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "history",
     [
@@ -151,6 +152,7 @@ def test_existing_state_prevents_a_bootstrap_while_the_peers_are_down(cluster, c
         cluster.join(cluster.first, cluster.hosts[:count])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recover", ["restore_first", "force_first"])
 def test_survivor_keeps_serving_while_old_members_dial_it(cluster, recover):
     cluster.grow()

@@ -62,6 +62,7 @@ def assert_apart(cluster, restored, survivors):
             assert names == {other.name for other in others}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "elections", "writes", "options"),
     [

@@ -59,6 +59,7 @@ def test_election_leaves_the_other_members_serving(cluster, fault):
     assert [statuses() for statuses in watches] == [[SERVING], [SERVING]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_member_with_the_only_stuck_disk_reports_it_until_it_recovers(cluster, role):
     member = cluster.wait_for_leader() if role == "leader" else followers(cluster)[0]

@@ -21,6 +21,7 @@ def traced_without_collections():
     gc.enable()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("traced_without_collections")
 @pytest.mark.parametrize("api", ["v2", "v3"])
 def test_stopped_member_keeps_neither_its_store_nor_its_log(monkeypatch, api):

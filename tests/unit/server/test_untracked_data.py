@@ -126,6 +126,7 @@ def check_data(harness):
     check_no_cycles(hidden)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [False, True], ids=["WAL", "snapshot"])
 def test_data_is_hidden_and_plain_after_writes_and_after_a_restart(has_snapshot):
     snapshot_count = COUNT if has_snapshot else 1 << 20

@@ -41,6 +41,7 @@ def test_restored_member_has_its_bump_as_the_only_uncommitted_entry(cluster):
         assert status.last_index == status.commit + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_data", [True, False])
 def test_no_member_serves_if_one_has_other_data_or_none(cluster, log, has_data):
     cluster.restore(*cluster.others)
@@ -60,6 +61,7 @@ def test_empty_member_without_initial_cluster_stops_beside_restored_peers(cluste
         cluster.run(*cluster.hosts)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_same_backup", [False, True])
 def test_restored_members_wait_for_the_last_old_member(cluster, log, is_same_backup):
     if is_same_backup:

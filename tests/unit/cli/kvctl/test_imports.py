@@ -61,6 +61,7 @@ def test_v3_export_avoids_the_client_library():
     assert "twisted" not in loaded
 
 
+@pytest.mark.slow
 def test_only_render_imports_jinja2():
     words = ["--endpoints", "unix:///none", "apply", "/none", "/a/"]
     loaded = subprocess.check_output([sys.executable, "-c", PROGRAM, *words], text=True)

@@ -7,6 +7,7 @@ from tests.unit.client.recipes.models import LockModel, QueueModel, SemaphoreMod
 from tests.unit.client.recipes.trial import Trial
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(sized(40, small=2)))
 @pytest.mark.parametrize("model", [LockModel, SemaphoreModel, QueueModel])
 def test_recipe_obeys_its_model_under_random_faults(model, seed):

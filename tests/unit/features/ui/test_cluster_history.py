@@ -117,6 +117,7 @@ def test_leader_that_is_cut_off_records_nothing_while_it_believes_that_it_leads(
     assert states(pages, leader, of=followers[0])[-2:] == ["follower", "no record"]
 
 
+@pytest.mark.slow
 def test_cut_link_stays_cut_through_a_change_of_leader():
     pages, leader, followers = settled(5)
     partition(pages, followers[:1], followers[1:2])

@@ -229,6 +229,7 @@ class Trial:
         assert not missing, f"m{member_id} does not show {missing}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(random_runs(12)))
 def test_timeline_shows_what_happened_and_keeps_it(seed):
     trial = Trial(seed)

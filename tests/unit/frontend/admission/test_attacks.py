@@ -80,6 +80,7 @@ def test_unread_responses_on_many_connections_stay_within_the_memory_budget(
     assert waiting.status == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "message", "withheld"),
     [

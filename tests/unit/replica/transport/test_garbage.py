@@ -88,6 +88,7 @@ def garbage_boxes():
     yield encode_batch_box(frame_message(pickle.dumps({"a": 1})))
 
 
+@pytest.mark.slow
 def test_malformed_amp_input_closes_the_connection_without_an_error_log(
     log_lines, logged_failures
 ):

@@ -171,6 +171,7 @@ def test_full_temporary_directory_is_named(transfers, monkeypatch, size):
     assert "TMPDIR" in result.hint
 
 
+@pytest.mark.slow
 def test_rejected_write_must_be_corrected_before_the_import_resumes(transfers):
     file = export_file(v2_record("/p/a", bytes(1_600_000)), api="3")
     result = transfers.run("--api 3 import -", file)
@@ -421,6 +422,7 @@ def test_batches_shrink_to_what_the_cluster_accepts(transfers, monkeypatch):
     assert txn_sizes(transfers) == [1] * 256 + [32, 12]
 
 
+@pytest.mark.slow
 def test_unordered_import_names_the_line_at_which_the_cluster_was_lost(transfers):
     transfers.member.stop()
     result = import_unordered(transfers, MANY)

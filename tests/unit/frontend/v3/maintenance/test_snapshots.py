@@ -47,6 +47,7 @@ def write_bolt_file(buckets):
     return data
 
 
+@pytest.mark.slow
 @settings(max_examples=random_runs(50))
 @given(st.dictionaries(names, st.dictionaries(names, st.binary(max_size=3000))))
 def test_bbolt_database_round_trips_its_buckets(buckets):
