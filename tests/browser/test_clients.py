@@ -4,6 +4,7 @@ import re
 from contextlib import closing
 from http.client import HTTPConnection
 
+import pytest
 from playwright.sync_api import expect
 
 from kvd.testing.servers import FORM
@@ -23,6 +24,7 @@ def test_clients_screen_lists_the_browsers_own_address_as_a_client(visit, make_m
     expect(page.locator("[data-name=Written]").first).to_be_in_viewport(ratio=1)
 
 
+@pytest.mark.exhaustive
 def test_quota_warning_leads_to_a_v2_writer_at_another_member(visit, make_members):
     options = {"quota-backend-bytes": 8_000_000, **STALL_TOLERANT}
     shown, used = make_members(2, **options)
@@ -48,6 +50,7 @@ def write_from(address, member, size):
         assert connection.getresponse().status in {200, 201}
 
 
+@pytest.mark.exhaustive
 def test_writes_of_a_client_are_summed_over_the_members(visit, make_members):
     members = make_members(2, **STALL_TOLERANT)
     for member in members:

@@ -52,6 +52,7 @@ def test_cluster_screen_shows_summary_histories_charts_and_member_table(visit, m
     assert not opened.accessibility()
 
 
+@pytest.mark.exhaustive
 def test_time_range_is_selected_by_link_keyboard_shortcut_or_mouse_drag(visit, members):
     page = visit(members[0].url, "#/cluster").page
     times = page.get_by_role("navigation", name="Time range")
@@ -72,6 +73,7 @@ def test_time_range_is_selected_by_link_keyboard_shortcut_or_mouse_drag(visit, m
     expect(times.locator("[aria-current]")).to_have_text("10 min")
 
 
+@pytest.mark.exhaustive
 def test_restarted_member_shows_its_earlier_downtime_as_recorded_by_its_peers(
     visit, members
 ):
@@ -96,6 +98,7 @@ def test_restarted_member_shows_its_earlier_downtime_as_recorded_by_its_peers(
     expect(event_list).to_contain_text(f"{member.name} became unreachable")
 
 
+@pytest.mark.exhaustive
 def test_member_started_without_a_quorum_shows_the_cluster_status(visit, members):
     kill_all(members)
     start_without_health(members[0])

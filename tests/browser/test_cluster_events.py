@@ -31,6 +31,7 @@ def events_of(page):
     return page.locator(".cluster-events li")
 
 
+@pytest.mark.exhaustive
 def test_election_keeps_its_time_after_all_members_have_restarted(visit, members):
     *followers, leader = leader_last(members)
     term = api(leader, "cluster")["leader"]["term"]
@@ -69,6 +70,7 @@ def id_of(member):
     return str(int(api(member, "me")["member_id"], 16))
 
 
+@pytest.mark.exhaustive
 def test_removal_of_the_leader_and_a_new_learner_are_listed(visit, members, tmp_path):
     shown, other, leader = leader_last(members)
     opened = visit(shown.url, "#/cluster")

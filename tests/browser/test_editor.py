@@ -63,6 +63,7 @@ def test_restore_saves_the_bytes_of_the_old_version(member, panel, open_versions
         assert read_key(member, api, path) == old
 
 
+@pytest.mark.exhaustive
 def test_review_says_that_a_deleted_key_returns_without_its_lease(member, panel):
     put_leased(member, "leased", 1)
     delete_key(member, "v3", "leased")
@@ -79,6 +80,7 @@ def test_edit_of_an_old_version_keeps_its_line_endings(member, panel, open_versi
     assert read_key(member, "v3", path) == "a\r\nc\r\n"
 
 
+@pytest.mark.exhaustive
 def test_review_shows_every_difference(panel, open_versions):
     for current, new, removed, added in (
         ("a\r\nb", "a\nb", ["a«CR»"], ["a"]),
@@ -96,12 +98,14 @@ def test_review_shows_every_difference(panel, open_versions):
         assert panel.locator("ins").all_text_contents() == added
 
 
+@pytest.mark.exhaustive
 def test_review_distinguishes_binary_values_of_one_size(panel, open_versions):
     open_versions("v3", "\0a", "\0b")
     click(panel, "Restore", "Review")
     expect(panel).to_contain_text("The first difference is at offset 1.")
 
 
+@pytest.mark.exhaustive
 def test_editor_takes_the_focus_and_keeps_it_in_a_conflict(
     member, panel, open_versions
 ):
@@ -117,6 +121,7 @@ def test_editor_takes_the_focus_and_keeps_it_in_a_conflict(
     expect(panel.get_by_role("heading", level=2)).to_have_count(2)
 
 
+@pytest.mark.exhaustive
 def test_format_json_changes_only_white_space(member, panel, open_versions):
     members = ['"a": 12345678901234567890', '"a": 1.0E2', r'"1": "\u00e9\/ ,{\""']
     path = open_versions("v3", "{" + ",".join(members) + "}\r\n")
@@ -129,6 +134,7 @@ def test_format_json_changes_only_white_space(member, panel, open_versions):
     expect(panel.get_by_role("button", name="Format JSON")).to_be_disabled()
 
 
+@pytest.mark.exhaustive
 @BOTH_APIS
 def test_duplicate_copies_the_exact_bytes(member, panel, open_versions, api):
     for value in ("a\r\nb\né\r", "\0\udcff" if api == "v3" else "\0"):
@@ -152,6 +158,7 @@ def test_duplicate_never_overwrites(member, panel, open_versions, api):
         click(panel, "Back")
 
 
+@pytest.mark.exhaustive
 def test_v2_value_that_json_cannot_carry_is_never_copied(panel, open_versions):
     open_versions("v2", "a\ufffd", "b\ufffd")
     for name in ("Duplicate", "Restore"):

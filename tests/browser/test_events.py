@@ -49,6 +49,7 @@ def test_event_shows_old_and_new_values_and_expands_to_a_diff(visit, member):
     expect(page).to_have_url(re.compile("#/keys/shop/config$"))
 
 
+@pytest.mark.exhaustive
 def test_event_permalink_reopens_the_event(visit, member):
     for value in ("one", "two", "three"):
         put(member, "/linked", value)
@@ -89,6 +90,7 @@ def typing(visit, member) -> Page:
     return page
 
 
+@pytest.mark.exhaustive
 def test_typed_filter_keeps_an_event_type_that_was_cleared_meanwhile(typing):
     typing.get_by_label("Created").uncheck()
     expect(typing).to_have_url(re.compile("kinds="))
@@ -96,6 +98,7 @@ def test_typed_filter_keeps_an_event_type_that_was_cleared_meanwhile(typing):
     expect(typing).to_have_url(re.compile("below=%2Ftyping&kinds="))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", ["Cluster", "v3"])
 def test_typed_filter_does_not_undo_a_link_that_was_followed_meanwhile(typing, name):
     link = typing.get_by_role("link", name=name, exact=True)
@@ -106,6 +109,7 @@ def test_typed_filter_does_not_undo_a_link_that_was_followed_meanwhile(typing, n
     assert typing.evaluate("location.hash") == followed
 
 
+@pytest.mark.exhaustive
 def test_pause_freezes_the_event_log_without_losing_events(visit, member):
     put(member, "/paused", "before")
     page = visit(member.url, "#/events?below=/paused").page
@@ -120,6 +124,7 @@ def test_pause_freezes_the_event_log_without_losing_events(visit, member):
     expect(rows(page).first).to_contain_text("meanwhile")
 
 
+@pytest.mark.exhaustive
 def test_event_log_supports_keyboard_navigation(visit, member):
     for value in ("one", "two", "three"):
         put(member, "/typed", value)
@@ -132,6 +137,7 @@ def test_event_log_supports_keyboard_navigation(visit, member):
     expect(page.locator("#events ins")).to_have_count(0)
 
 
+@pytest.mark.exhaustive
 def test_earlier_v2_events_are_loaded_on_request(visit, member):
     put(member, "/jobs/early", "waiting")
     for _ in range(200):
@@ -144,6 +150,7 @@ def test_earlier_v2_events_are_loaded_on_request(visit, member):
     expect(rows(page)).to_contain_text(["/jobs/late", "/jobs/early"])
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("root", ["v2", "v3"])
 def test_hidden_tab_catches_up_and_says_if_history_was_discarded(
     visit, make_members, root

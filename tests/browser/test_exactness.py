@@ -38,6 +38,7 @@ def edit(visit, member):
     return edit
 
 
+@pytest.mark.exhaustive
 def test_copied_commands_address_this_member(visit, member, tmp_path, monkeypatch):
     put(member, "/copied/key", "of v2")
     put_v3(member, {"copied/key": "of v3"})
@@ -76,6 +77,7 @@ def test_confirmation_names_exactly_what_it_deletes(member, edit, name, shown, t
     expect(panel.get_by_role("cell").get_by_role("link")).to_have_text(["na me"])
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("names", "contents"),
     [
@@ -110,6 +112,7 @@ def test_v2_directory_that_has_grown_is_not_deleted(member, edit):
     assert member.fetch("/v2/keys/grown/new")[0] == 200
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("is_noticed", [True, False])
 def test_key_that_replaces_a_v2_directory_is_not_deleted(member, edit, is_noticed):
     path = f"/replaced{is_noticed}"
@@ -160,6 +163,7 @@ def test_user_who_cannot_list_hidden_keys_confirms_them_separately(visit, make_m
     expect(panel.get_by_role("alert")).to_have_text(re.compile("^Permission denied"))
 
 
+@pytest.mark.exhaustive
 def test_key_expires_with_its_directory(member, edit):
     write(member, "PUT", f"/v2/keys/brief?dir=true&ttl={LONG_TTL}")
     put(member, "/brief/sub/key", "1")
@@ -172,6 +176,7 @@ def test_key_expires_with_its_directory(member, edit):
     expect(changes).to_have_count(2)
 
 
+@pytest.mark.exhaustive
 def test_listing_and_review_show_the_ttl_of_a_directory_above(member, edit):
     write(member, "PUT", f"/v2/keys/outer?dir=true&ttl={LONG_TTL}")
     put(member, "/outer/inner/key", "1", ttl=10 * LONG_TTL)
@@ -184,6 +189,7 @@ def test_listing_and_review_show_the_ttl_of_a_directory_above(member, edit):
     expect(panel).not_to_contain_text("TTL: none")
 
 
+@pytest.mark.exhaustive
 def test_deletion_of_an_open_v2_key_is_listed_once(member, edit):
     put(member, "/once", "first")
     panel = edit("#/keys/once")
@@ -194,6 +200,7 @@ def test_deletion_of_an_open_v2_key_is_listed_once(member, edit):
     expect(panel).to_contain_text("3 changes among")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("button", "path", "ttl"),
     [("New directory", "/made", str(LONG_TTL)), ("New key", "/svc/", "")],
@@ -213,6 +220,7 @@ def test_v2_directory_can_be_created(member, edit, button, path, ttl):
     assert (node["dir"], "ttl" in node) == (True, bool(ttl))
 
 
+@pytest.mark.exhaustive
 def test_rejected_creation_leaves_no_lease(member, edit):
     put_v3(member, {"taken/key": "1"})
     panel = edit("#/v3/taken/")
@@ -230,6 +238,7 @@ def test_rejected_creation_leaves_no_lease(member, edit):
     assert "leases" not in json.loads(member.fetch("/v3/lease/leases", "POST", "{}")[2])
 
 
+@pytest.mark.exhaustive
 def test_deleting_the_last_v3_key_leads_to_a_directory_that_exists(member, edit):
     put_v3(member, {"last/one/two/key": "1", "last/other": "1"})
     panel = edit("#/v3/last/one/two/key")
@@ -237,6 +246,7 @@ def test_deleting_the_last_v3_key_leads_to_a_directory_that_exists(member, edit)
     expect(panel.page).to_have_url(re.compile("#/v3/last/$"))
 
 
+@pytest.mark.exhaustive
 def test_history_compares_long_values(member, edit):
     for end in ("old", "new"):
         put_v3(member, {"long": "line\n" * 5000 + end})

@@ -7,6 +7,8 @@ from playwright.sync_api import expect
 
 from tests.browser.data import put, put_leased, put_v3
 
+pytestmark = pytest.mark.exhaustive
+
 
 @pytest.fixture(scope="module")
 def member(make_members):

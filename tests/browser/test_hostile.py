@@ -59,6 +59,7 @@ def links(root: str) -> list[str]:
     ]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("root", ["v2", "v3"])
 def test_keys_with_special_characters_in_their_names_open_by_direct_link(
     visit, member, root
@@ -71,6 +72,7 @@ def test_keys_with_special_characters_in_their_names_open_by_direct_link(
     assert page.evaluate("typeof hacked") == "undefined"
 
 
+@pytest.mark.exhaustive
 def test_long_name_does_not_push_adjacent_cells_out_of_view(visit, member):
     put(member, f"/a long name {'n' * 200}/key", "1")
     page = visit(member.url, "#/keys/").page
@@ -83,6 +85,7 @@ def test_long_name_does_not_push_adjacent_cells_out_of_view(visit, member):
     expect(busiest.locator("span")).to_be_in_viewport(ratio=1)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("root", ["v2", "v3"])
 def test_keys_with_special_characters_in_their_names_are_listed_with_working_links(
     visit, member, root
@@ -110,6 +113,7 @@ def test_keys_with_special_characters_in_their_names_are_listed_with_working_lin
     assert page.evaluate("typeof hacked") == "undefined"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", ["markup", "json"])
 def test_html_in_a_value_is_displayed_as_plain_text(visit, member, name):
     page = visit(member.url, f"#/keys/values/{name}").page
@@ -118,6 +122,7 @@ def test_html_in_a_value_is_displayed_as_plain_text(visit, member, name):
     assert page.evaluate("typeof hacked") == "undefined"
 
 
+@pytest.mark.exhaustive
 def test_key_nested_thousands_of_directories_deep_can_be_opened(visit, member):
     key = "d/" * 100_000
     put_v3(member, {f"{key}x": "deep"})
@@ -125,6 +130,7 @@ def test_key_nested_thousands_of_directories_deep_can_be_opened(visit, member):
     expect(page.locator("main#keys .lines")).to_have_text("deep")
 
 
+@pytest.mark.exhaustive
 def test_json_value_nested_thousands_of_levels_deep_is_displayed_and_diffed(
     visit, member
 ):

@@ -11,6 +11,8 @@ from playwright.sync_api import expect
 from tests.browser.data import put, put_v3, write
 from tests.support.servers import HOST
 
+pytestmark = pytest.mark.exhaustive
+
 KEYS = 100_000
 KEYS_AT_ONCE = 2_000
 EVENTS = 4_000

@@ -50,6 +50,7 @@ def test_leases_screen_shows_a_lock_passing_to_its_waiter(visit, member):
     expect(page.locator("#keys .lines")).to_have_text("<b>host-2</b>")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("prefixes", "holding"),
     [
@@ -94,6 +95,7 @@ def test_plain_key_below_a_lock_is_neither_holder_nor_waiter(visit, member):
         expect(cells.nth(3)).to_have_text("0")
 
 
+@pytest.mark.exhaustive
 def test_leases_screen_and_edit_switch_fit_a_phone(visit, member):
     page = visit(member.url, "#/leases", viewport={"width": 390, "height": 740}).page
     for name in "Locks", "Leases":
@@ -104,6 +106,7 @@ def test_leases_screen_and_edit_switch_fit_a_phone(visit, member):
     assert switch["y"] < page.locator(".find").bounding_box()["y"] + 10
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("place", [".tree .ttl", ".facts"])
 def test_ttl_of_a_renewed_key_does_not_count_down_to_zero(visit, member, place):
     with Client(member.url) as client, client.lease(ttl=LONG_TTL) as lease:
@@ -120,6 +123,7 @@ def test_ttl_of_a_renewed_key_does_not_count_down_to_zero(visit, member, place):
         expect(shown.last).to_contain_text("9 hours")
 
 
+@pytest.mark.exhaustive
 def test_signing_in_as_a_v3_user_opens_the_list_of_v3_keys(visit, member):
     put_v3(member, {"greeting": "hello"})
     kvctl(member, "user add root:secret")

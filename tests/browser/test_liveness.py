@@ -50,6 +50,7 @@ def outage(link, page):
     expect(footer).to_have_text("Live")
 
 
+@pytest.mark.exhaustive
 @BOTH_APIS
 def test_key_history_and_tree_catch_up_after_an_outage(member, link, open_page, api):
     for path in ("/app/db/host", "/app/color", "/app/doomed"):
@@ -69,6 +70,7 @@ def test_key_history_and_tree_catch_up_after_an_outage(member, link, open_page, 
     expect(tree).not_to_contain_text("doomed")
 
 
+@pytest.mark.exhaustive
 def test_listing_that_is_scrolled_during_an_outage_completes(member, link, open_page):
     for tens in range(21):
         put_v3(member, {f"big/k{tens:02}{ones}": "value" for ones in range(10)})
@@ -84,6 +86,7 @@ def test_listing_that_is_scrolled_during_an_outage_completes(member, link, open_
     expect(entries).to_contain_text("k209value")
 
 
+@pytest.mark.exhaustive
 @BOTH_APIS
 def test_filter_and_search_catch_up_after_an_outage(member, link, open_page, api):
     name = f"needle-{api}"  # A search covers both APIs.
@@ -100,6 +103,7 @@ def test_filter_and_search_catch_up_after_an_outage(member, link, open_page, api
     expect(page.locator(".hits")).to_contain_text(f"/stack/{name}")
 
 
+@pytest.mark.exhaustive
 @BOTH_APIS
 def test_events_screen_catches_up_after_an_outage(member, link, open_page, api):
     page = open_page(f"#/events?root={api}&below=/log")
@@ -114,6 +118,7 @@ def test_events_screen_catches_up_after_an_outage(member, link, open_page, api):
     expect(page.get_by_role("alert")).to_have_count(0)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("lease", "compacts"), [(0xA0, False), (0xB0, True)])
 def test_leases_screen_catches_up_after_an_outage(
     member, link, open_page, lease, compacts
@@ -138,6 +143,7 @@ def revision_of(member):
     return json.loads(member.fetch("/ui/api/status")[2])["revision"]
 
 
+@pytest.mark.exhaustive
 def test_cluster_screen_catches_up_after_an_outage(member, link, open_page):
     page = open_page("#/cluster?last=10min")
     shown = page.locator("dt:text('v3 revision') + dd")
@@ -148,6 +154,7 @@ def test_cluster_screen_catches_up_after_an_outage(member, link, open_page):
     expect(shown).to_have_text(str(revision_of(member)))
 
 
+@pytest.mark.exhaustive
 def test_clients_screen_catches_up_after_an_outage(member, link, open_page):
     page = open_page("#/clients")
     clients = page.get_by_role("region", name="Heaviest clients")
@@ -162,6 +169,7 @@ def test_clients_screen_catches_up_after_an_outage(member, link, open_page):
         expect(clients).to_contain_text("127.9.9.9")
 
 
+@pytest.mark.exhaustive
 def test_hidden_tab_sends_no_requests_and_then_catches_up(visit, member):
     put_leased(member, "tab/before", 0xC0)
     opened = visit(member.url)
@@ -236,6 +244,7 @@ def test_next_user_sees_neither_the_data_nor_the_draft_of_the_last(visit, make_m
     expect(page.get_by_label("Value")).to_have_value("stored")
 
 
+@pytest.mark.exhaustive
 def test_screen_starts_over_for_another_cluster_with_a_higher_revision(
     make_members, link, open_page
 ):
@@ -251,6 +260,7 @@ def test_screen_starts_over_for_another_cluster_with_a_higher_revision(
     expect(page.locator(".changes ins")).to_have_text(["two", "one"])
 
 
+@pytest.mark.exhaustive
 def test_screen_starts_over_if_the_revision_goes_back(make_members, link, open_page):
     # The same peer URL gives both clusters the same ID.
     peer_url = f"http://{HOST}:1"
@@ -273,6 +283,7 @@ def test_screen_starts_over_if_the_revision_goes_back(make_members, link, open_p
     expect(page.get_by_role("tree")).to_contain_text("siblingrestored")
 
 
+@pytest.mark.exhaustive
 def test_expensive_watch_pauses_and_resumes_without_a_gap(visit, make_members):
     (member,) = make_members(1)
     page = visit(member.url, "#/events?root=v3").page

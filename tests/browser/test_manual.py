@@ -63,6 +63,7 @@ def search(browser, manual, query):
         )
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("query", TOPICS)
 def test_documentation_search_starts_with_a_guide_on_the_topic(browser, manual, query):
     first = search(browser, manual, query)[:3]
@@ -73,6 +74,7 @@ def test_documentation_search_starts_with_a_guide_on_the_topic(browser, manual, 
     ), first
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("query", EXACT)
 def test_documentation_search_ranks_an_option_or_error_first(browser, manual, query):
     _, link = search(browser, manual, query)[0]
@@ -80,6 +82,7 @@ def test_documentation_search_ranks_an_option_or_error_first(browser, manual, qu
     assert link.partition("#")[2].startswith(EXACT[query])
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("query", ["snapshot", "Raft", "admission"])
 def test_documentation_search_ranks_design_pages_last(browser, manual, query):
     results = search(browser, manual, query)
@@ -133,6 +136,7 @@ def test_manual_fits_the_window_and_shows_all_table_columns_on_a_desktop(
     assert not problems, str(problems)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("style", "widths"),
     [

@@ -80,6 +80,7 @@ def test_ui_shows_member_loss_quorum_loss_and_recovery(visit, members):
     expect(page.locator(".health")).to_have_text("3 of 3 healthy")
 
 
+@pytest.mark.exhaustive
 def test_watch_without_a_leader_is_not_reported_as_a_silent_member(visit, members):
     """A member without a leader sends no heartbeats."""
     shown, *others = members
@@ -105,6 +106,7 @@ def test_watch_without_a_leader_is_not_reported_as_a_silent_member(visit, member
     expect(page.locator(".health")).to_have_text("3 of 3 healthy")
 
 
+@pytest.mark.exhaustive
 def test_ui_reports_a_frozen_peer_and_the_loss_of_the_member_serving_the_ui(
     visit, members
 ):
@@ -133,6 +135,7 @@ def test_ui_reports_a_frozen_peer_and_the_loss_of_the_member_serving_the_ui(
     expect(strip).to_have_count(0)
 
 
+@pytest.mark.exhaustive
 def test_long_time_range_shows_a_new_leader_without_a_periodic_reload(visit, members):
     leader, shown, _ = leader_first(members)
     page = visit(shown.url, "#/cluster?last=1d").page
@@ -158,6 +161,7 @@ def test_long_time_range_shows_a_new_leader_without_a_periodic_reload(visit, mem
     page.unroute_all(behavior="ignoreErrors")
 
 
+@pytest.mark.exhaustive
 def test_recovery_and_a_pause_raise_no_false_alarm(visit, make_members):
     # The shared members have failed so often that they count as flapping.
     leader, shown, other = leader_first(make_members(3, **STALL_TOLERANT))
@@ -189,6 +193,7 @@ def test_recovery_and_a_pause_raise_no_false_alarm(visit, make_members):
     assert "no quorum" not in page.evaluate("[...texts].join()")
 
 
+@pytest.mark.exhaustive
 def test_remote_visitor_gets_no_link_to_a_loopback_url_or_a_socket(visit, members):
     urls = ["http://127.0.0.1:1", "http://[::1]:1", "unix://kvd:1", "http://m4.test:1"]
     peers = [{"name": url, "url": url, "is_reachable": True} for url in urls]
@@ -214,6 +219,7 @@ def test_remote_visitor_gets_no_link_to_a_loopback_url_or_a_socket(visit, member
     page.unroute_all(behavior="ignoreErrors")
 
 
+@pytest.mark.exhaustive
 def test_member_that_was_added_but_not_started_is_shown_as_never_started(
     visit, make_members
 ):
@@ -228,6 +234,7 @@ def test_member_that_was_added_but_not_started_is_shown_as_never_started(
     expect(page.get_by_role("region", name="Members")).to_contain_text(HOST)
 
 
+@pytest.mark.exhaustive
 def test_ui_reports_a_full_disk(visit, make_members):
     """The test simulates a full disk with an impossibly large reserve."""
     (member,) = make_members(1)

@@ -42,6 +42,7 @@ def test_all_screens_work_under_a_path_prefix(visit, behind):
         expect(page.locator(f"main#{screen.lower()}")).to_contain_text(word)
 
 
+@pytest.mark.exhaustive
 def test_copied_commands_address_the_path_prefix(visit, behind, tmp_path):
     url = behind()
     opened = visit(url, f"#/keys{CONFIG}")
@@ -51,6 +52,7 @@ def test_copied_commands_address_the_path_prefix(visit, behind, tmp_path):
     assert url in shown_command(opened.go("#/events"), " watch ")
 
 
+@pytest.mark.exhaustive
 def test_root_url_redirects_to_the_ui_under_the_path_prefix(visit, behind):
     url = behind()
     page = visit(url).page
@@ -58,6 +60,7 @@ def test_root_url_redirects_to_the_ui_under_the_path_prefix(visit, behind):
     assert page.url.startswith(f"{url}/ui/")
 
 
+@pytest.mark.exhaustive
 def test_editing_works_when_a_proxy_rewrites_the_host_header(visit, behind):
     """The browser marks the request as same-origin."""
     opened = visit(behind(host="upstream"), f"#/keys{CONFIG}")

@@ -11,6 +11,8 @@ from tests.browser.visit import sign_in
 from tests.support.guarded_site import enable_auth
 from tests.support.servers import call_v3
 
+pytestmark = pytest.mark.exhaustive
+
 # How old a value may get under "Live".
 LIVE_SECONDS = 5
 

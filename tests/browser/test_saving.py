@@ -46,6 +46,7 @@ def apply_and_fail(route):
     route.fulfill(status=502)
 
 
+@pytest.mark.exhaustive
 def test_saving_shows_progress_even_after_the_key_has_changed(opened, panel):
     held = []
     opened.page.route(WRITES, lambda route: held.append((route, route.fetch())))
@@ -66,6 +67,7 @@ def test_lost_response_is_not_blamed_on_another_client(link, panel, api):
     expect(panel.locator(".lines")).to_have_text("mine")
 
 
+@pytest.mark.exhaustive
 def test_bad_gateway_is_an_unknown_outcome_and_is_not_retried(
     member, opened, panel, api
 ):
@@ -83,6 +85,7 @@ def test_bad_gateway_is_an_unknown_outcome_and_is_not_retried(
     expect(panel).to_contain_text(UNKNOWN)
 
 
+@pytest.mark.exhaustive
 def test_denied_write_is_not_reported_as_unknown(opened, panel):
     opened.page.route(WRITES, lambda route: route.fulfill(status=403))
     save(panel, "mine")
@@ -91,6 +94,7 @@ def test_denied_write_is_not_reported_as_unknown(opened, panel):
     )
 
 
+@pytest.mark.exhaustive
 def test_timeout_is_explained_in_plain_words(opened, panel, api):
     text = "etcdserver: request timed out"
     bodies = {
@@ -105,6 +109,7 @@ def test_timeout_is_explained_in_plain_words(opened, panel, api):
     )
 
 
+@pytest.mark.exhaustive
 def test_unconfirmed_creation_and_deletion_report_their_effect(opened, panel):
     opened.page.route(WRITES, apply_and_fail)
     panel.get_by_role("link", name="dir", exact=True).click()
@@ -116,6 +121,7 @@ def test_unconfirmed_creation_and_deletion_report_their_effect(opened, panel):
     expect(panel).to_contain_text("did not confirm the deletion. This path no longer")
 
 
+@pytest.mark.exhaustive
 def test_draft_of_a_missing_key_does_not_adopt_one_that_appears(
     member, opened, panel, api
 ):
@@ -130,6 +136,7 @@ def test_draft_of_a_missing_key_does_not_adopt_one_that_appears(
     expect(panel.locator("ins")).to_have_text(["theirs", "mine"])
 
 
+@pytest.mark.exhaustive
 def test_draft_survives_an_outage(link, opened, panel):
     click(panel, "Edit")
     panel.get_by_label("Value").fill("mine")
@@ -166,6 +173,7 @@ def test_new_key_at_an_existing_path_is_not_reviewed_as_a_creation(panel):
     expect(panel).not_to_contain_text("Creates")
 
 
+@pytest.mark.exhaustive
 def test_late_response_to_a_save_does_not_discard_a_newer_draft(opened, panel):
     page, held = opened.page, []
 

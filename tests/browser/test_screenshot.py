@@ -21,6 +21,8 @@ from playwright.sync_api import expect
 from tests.browser.palette import with_palette
 from tests.support.servers import Server
 
+pytestmark = pytest.mark.exhaustive
+
 PICTURE = Path(__file__).parents[2] / "docs/operations/web-ui.png"
 REWRITE = os.environ.get("TEST_REWRITE") == "1"
 SECONDS = 240 if REWRITE else 2

@@ -36,6 +36,7 @@ def members(make_members):
     return members
 
 
+@pytest.mark.exhaustive
 def test_root_url_redirects_the_browser_to_the_web_ui(visit, members):
     page = visit(members[0].url).page
     page.goto(f"{members[0].url}/")
@@ -70,6 +71,7 @@ def test_read_only_ui_has_no_edit_buttons(visit, members):
         expect(page.get_by_role("button", name=name)).to_have_count(0)
 
 
+@pytest.mark.exhaustive
 def test_keyboard_shortcuts_switch_screens_and_can_be_disabled(visit, members):
     opened = visit(members[0].url)
     page = opened.page
@@ -92,6 +94,7 @@ def test_keyboard_shortcuts_switch_screens_and_can_be_disabled(visit, members):
     expect(page.locator("main#events")).to_be_visible()
 
 
+@pytest.mark.exhaustive
 def test_each_healthy_member_has_a_filled_dot(visit, members):
     page = visit(members[0].url).page
     expect(page.locator(".health")).to_have_text("3 of 3 healthy")
@@ -100,6 +103,7 @@ def test_each_healthy_member_has_a_filled_dot(visit, members):
         expect(dot).not_to_have_css("background-color", "rgba(0, 0, 0, 0)")
 
 
+@pytest.mark.exhaustive
 def test_v3_screens_suggest_kvctl_commands(visit, members):
     opened = visit(members[0].url, "#/v3/web/title")
     expect(opened.page.locator("main")).to_contain_text("--api 3 get web/title")

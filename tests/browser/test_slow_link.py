@@ -6,6 +6,8 @@ from playwright.sync_api import expect
 from tests.browser.data import put_leased, put_v3, set_key
 from tests.browser.visit import keys_link, wait_for_status_polls
 
+pytestmark = pytest.mark.exhaustive
+
 # Reading a history then takes longer than any one request may be silent.
 ROUND_TRIP_SECONDS = 0.45
 VERSIONS = 52

@@ -8,6 +8,8 @@ from playwright.sync_api import expect
 from tests.browser.data import put, put_v3
 from tests.browser.visit import wait_until_watching
 
+pytestmark = pytest.mark.exhaustive
+
 POD = "payments-api-deployment-7d9f8b6c5d-"
 # Whether the characters at these offsets of a name lie inside the box that clips it.
 IS_READABLE = """(name, [start, end]) => {

@@ -76,6 +76,7 @@ def random_edits(seed):
     return stored, edits, "".join(patterns)
 
 
+@pytest.mark.exhaustive
 def test_random_edits_keep_every_line_end_that_they_do_not_touch(visit, member):
     cases = [random_edits(seed) for seed in range(3000)]
     page = visit(member.url).page
@@ -86,6 +87,7 @@ def test_random_edits_keep_every_line_end_that_they_do_not_touch(visit, member):
         assert re.fullmatch(case[2], result), (seed, case, result)
 
 
+@pytest.mark.exhaustive
 def test_pasted_text_and_undo_keep_the_ends_of_known_lines(visit, member):
     mixed = "a\r\nb\nc\rd\r\n"
     cases = [
@@ -121,6 +123,7 @@ def test_typing_changes_only_the_touched_bytes_of_a_value(member, edit, api):
     assert read_key(member, api, "/mixed") == "\ufeffA\r\nH: Y\r\n\nbody\rc\nend\n"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("api", "directory"), [("v2", "/n/a\nb\r/"), ("v3", "/n/a\nb\r\udcff«U+000A»/")]
 )
@@ -140,6 +143,7 @@ def test_new_key_and_duplicate_keep_the_name_of_their_directory(
     assert read_key(member, api, f"{directory}new-copy2") == "2"
 
 
+@pytest.mark.exhaustive
 def test_path_filter_keeps_a_line_break_in_its_prefix(visit, member):
     put_v3(member, {"e\nf/one": "1", "e\nf/two": "2"})
     page = visit(member.url, "#/history?below=e%0Af/").page
@@ -148,6 +152,7 @@ def test_path_filter_keeps_a_line_break_in_its_prefix(visit, member):
     expect(page.locator(".act + *")).to_have_text(["e«U+000A»f/two"])
 
 
+@pytest.mark.exhaustive
 def test_doubled_slash_is_stored_only_on_request(member, edit):
     panel = edit("v3", "")
     click(panel, "New key")
@@ -166,6 +171,7 @@ def test_doubled_slash_is_stored_only_on_request(member, edit):
     assert read_key(member, "v3", "/app//meant-copy") == ""
 
 
+@pytest.mark.exhaustive
 def test_one_tab_leads_to_the_button_that_confirms(member, edit):
     put_v3(member, {"deep/down/key": "1"})
     panel = edit("v3", "deep/down/key")
@@ -179,6 +185,7 @@ def test_one_tab_leads_to_the_button_that_confirms(member, edit):
         expect(panel.get_by_role("button", name=name)).to_be_focused()
 
 
+@pytest.mark.exhaustive
 def test_confirmation_of_a_deletion_shows_one_count(member, edit):
     put(member, "/counted/sub/a", "1")
     put(member, "/counted/sub/b", "1")
