@@ -198,6 +198,39 @@ def test_times_are_in_the_zone_of_the_browser_and_include_their_second(visit, me
     expect(page.get_by_label("From")).to_have_value("")
 
 
+def test_final_newline_is_no_line_of_a_created_or_deleted_value(visit, member):
+    put_v3(member, {"file/mode": "safe\n"})
+    put_v3(member, {"file/mode": "safe"})
+    put_v3(member, {"file/mode": "fast\n"})
+    delete_key(member, "v3", "file/mode")
+    diffs = visit(member.url, "#/v3/file/mode").page.locator(".changes .diff")
+    expect(diffs.first.locator("del")).to_have_text(["fast"])
+    expect(diffs.last.locator("ins")).to_have_text(["safe"])
+    # Between two values, the newline is a difference.
+    expect(diffs.nth(2).locator("del")).to_have_count(1)
+
+
+@pytest.mark.parametrize(
+    ("keys", "watched"),
+    [
+        (prefix_range("teams/a"), "teams/a/"),
+        ({"key": "AA==", "range_end": "AA=="}, "''"),
+    ],
+)
+def test_commands_name_only_readable_keys(visit, make_members, keys, watched):
+    (member,) = make_members(1)
+    users = enable_auth(member, anna=[("READ", keys)])
+    put_as(member, users["root"], {"teams/a/key": "1", "teams/b/key": "2"})
+    opened = visit(member.url, "#/v3/")
+    opened.expected.append("401")
+    page = opened.page
+    sign_in(page, "anna")
+    commands = page.locator("aside code")
+    expect(commands).to_contain_text([f"--keys-only {watched}", "export"])
+    page.get_by_role("link", name="Events", exact=True).click()
+    expect(commands).to_have_text(re.compile(rf"watch --prefix --rev \d+ {watched}"))
+
+
 def test_open_histories_end_at_a_compaction_without_a_reload(visit, make_members):
     (member,) = make_members(1, ui="edit")
     for value in ("one", "two", "three"):
@@ -219,6 +252,7 @@ def test_open_histories_end_at_a_compaction_without_a_reload(visit, make_members
     expect(page.locator(".extent")).to_contain_text("a compaction at revision 4")
     opened.go("#/history?below=dir/&rev=2")
     expect(page.locator(".extent")).to_contain_text("a compaction at revision 4")
+    expect(page.locator(".pages")).to_contain_text("kvctl history prints the commands")
     opened.go("#/history?below=dir/&to=1000")
     expect(page.get_by_role("alert")).to_contain_text("does not reach back")
     opened.go("#/history?below=dir/key&exact=true&open=4")

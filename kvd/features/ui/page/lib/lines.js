@@ -174,6 +174,11 @@ const diffStoredLines = (before, after) =>
  * @returns {["-" | "+" | " ", string][]} Each line, with its sign as in a patch.
  */
 export function diffValues(before, after) {
+  if (before == null || after == null) {
+    // A final newline ends the last line. It is a difference only between two values.
+    const lines = (value) => formattedStrings(value?.replace(/\n$/, ""));
+    return compareLines(lines(before), lines(after));
+  }
   const diff = compareLines(formattedStrings(before), formattedStrings(after));
   if (before === after || diff.some(([sign]) => sign !== " ")) return diff;
   // Formatting has hidden the change, which is in white space or escapes.

@@ -2,6 +2,7 @@
 
 import { stores } from "../../data/keys.js";
 import { storeIndex } from "../../data/session.js";
+import { commandPrefixes } from "../../data/v3.js";
 import { format, memberTime } from "../../lib/format.js";
 import { parentOf } from "../../lib/paths.js";
 import { html, useNow } from "../../lib/preact.js";
@@ -127,14 +128,18 @@ function watchCommand({ root, below, isPartial, isExact }, index) {
  */
 export function EventsSidebar({ filter, rows }) {
   const index = rows[0]?.index ?? storeIndex(filter.root);
-  const command = html`
+  const isV3Prefix = filter.root === "v3" && !filter.isExact;
+  const commands = (isV3Prefix ? commandPrefixes(filter.below) : [filter.below])
+    .filter(isQuotable)
+    .map((below) => watchCommand({ ...filter, below }, index));
+  const section = html`
     <section>
       <h2>Watch from the command line</h2>
-      <${Command} text=${watchCommand(filter, index)} />
+      ${commands.map((text) => html`<${Command} text=${text} />`)}
     </section>`;
   return html`
     <${Sidebar} label="More about events">
       <${BusiestDirectories} root=${filter.root} rows=${rows} />
-      ${isQuotable(filter.below) && command}
+      ${commands.length > 0 && section}
     <//>`;
 }

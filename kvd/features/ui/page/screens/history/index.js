@@ -3,6 +3,7 @@
 import { historySource } from "../../data/history.js";
 import { isBehindStore } from "../../data/keys.js";
 import { useQuery, useReportedPause } from "../../data/query.js";
+import { format } from "../../lib/format.js";
 import { link, positiveInteger } from "../../lib/paths.js";
 import { html, useState } from "../../lib/preact.js";
 import { Button } from "../../widgets/controls.js";
@@ -43,6 +44,12 @@ function NoChanges({ page, filter: { below, isExact, user, since, until }, me })
       Only v3 keys have a history. <a href=${link.events({ root: "v2" })}>Events</a>
       ${" "}shows the latest changes of v2 keys.
     </p>`;
+  const backupHint = html`
+    <p class="on">
+      Any changes up to revision ${format.number(page.compacted)} were compacted.
+      ${" "}<span class="mono">kvctl history</span> prints the commands that list them
+      from a continuous backup.
+    </p>`;
   const isFiltered = user || since || until;
   return html`
     <div class="apart dim">
@@ -52,6 +59,7 @@ function NoChanges({ page, filter: { below, isExact, user, since, until }, me })
         ${" "}in the revisions that were searched.
         ${page.end === "more" && " Older ones may have some."}
       </p>
+      ${page.end === "compaction" && backupHint}
       ${!isFiltered && me.roots.includes("v2") && v2Hint}
     </div>`;
 }

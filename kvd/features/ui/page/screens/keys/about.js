@@ -2,6 +2,7 @@
 
 import { leaseId } from "../../data/leases.js";
 import { hasLostQuorum, session } from "../../data/session.js";
+import { commandPrefixes } from "../../data/v3.js";
 import { capitalize, format } from "../../lib/format.js";
 import { CLIENT_URL, encodePath, INDEX_TERMS, withSlash } from "../../lib/paths.js";
 import { html } from "../../lib/preact.js";
@@ -74,17 +75,26 @@ function commandsFor({ root, path, kind }) {
   if (kind === "key") return [`${kvctl(root)} get ${name}`, ...others];
   const list = root === "v2" ? "ls" : "get --prefix --keys-only";
   // The v2 permission "/a/*" covers "/a/", but not "/a".
-  const prefix = path && ` --prefix ${quoteWord(withSlash(path))}`;
+  const prefix =
+    path && ` --prefix ${quoteWord(root === "v2" ? withSlash(path) : path)}`;
   const hidden = root === "v2" && !session.me.is_root ? " --no-hidden" : "";
   const exportAll = `${kvctl(root)} export keys.jsonl${hidden}${prefix}`;
   return [`${kvctl(root)} ${list} ${name}`, ...others, exportAll];
 }
 
-const Commands = ({ entry }) => html`
-  <section>
-    <h2>Command line</h2>
-    ${commandsFor(entry).map((text) => html`<${Command} text=${text} />`)}
-  </section>`;
+function Commands({ entry }) {
+  const isV3Directory = entry.root === "v3" && entry.kind !== "key";
+  const paths = isV3Directory ? commandPrefixes(entry.path) : [entry.path];
+  const commands = paths
+    .filter(isQuotable)
+    .flatMap((path) => commandsFor({ ...entry, path }));
+  if (!commands.length) return null;
+  return html`
+    <section>
+      <h2>Command line</h2>
+      ${commands.map((text) => html`<${Command} text=${text} />`)}
+    </section>`;
+}
 
 /** The sidebar for an Entry that was read from `member`. It is empty without one. */
 export function About({ entry, expiring, member, onQuorumRead }) {
@@ -100,6 +110,6 @@ export function About({ entry, expiring, member, onQuorumRead }) {
         <h2>Read consistency</h2>
         <${Consistency} entry=${entry} member=${member} onQuorumRead=${onQuorumRead} />
       </section>
-      ${isQuotable(entry.path) && html`<${Commands} entry=${entry} />`}
+      <${Commands} entry=${entry} />
     <//>`;
 }
