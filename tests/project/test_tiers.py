@@ -50,21 +50,29 @@ class Selection(NamedTuple):
 @cache
 def plan(command):
     """Return the shell commands of a make target, each as a list of words."""
-    arguments = ["make", "--dry-run", *shlex.split(command)]
+    # Even a dry run of the compiler would wait for the lock of a build in progress.
+    arguments = ["make", "--dry-run", "--assume-old=compiled", *shlex.split(command)]
     environ = {"PATH": os.environ["PATH"]}  # without the flags of an outer make
     output = subprocess.check_output(arguments, cwd=ROOT, env=environ, text=True)
     return [shlex.split(line) for line in output.replace("\\\n", "").splitlines()]
 
 
-def selections(command, *, is_small=False):
-    """Yield the pytest commands of a make target and of its stages."""
+def commands_of(command, *, is_small=False):
+    """Yield the shell commands of a make target and its stages, with their size."""
     for words in plan(command):
-        if "tools.stages" in words:
-            for word in words[words.index("--lane") :]:
-                if word != "--lane":
-                    stage = word.partition(":")[0]
-                    yield from selections(stage, is_small="TEST_SIZE=small" in words)
-        elif "pytest" in words:
+        if "tools.stages" not in words:
+            yield words, is_small
+            continue
+        for word in words[words.index("--lane") :]:
+            if word != "--lane":
+                stage = word.partition(":")[0]
+                yield from commands_of(stage, is_small="TEST_SIZE=small" in words)
+
+
+def selections(command):
+    """Yield the pytest commands of a make target and its stages."""
+    for words, is_small in commands_of(command):
+        if "pytest" in words:
             options = words[words.index("pytest") :]
             yield Selection(
                 paths=[word for word in options if word.startswith("tests/")],
@@ -110,6 +118,18 @@ def test_ci_runs_the_tests_that_need_the_source():
     missing = left_out(["test", "test-rest"], exhaustive=False, source_only=True)
     marked = [it for it in missing if "source_only" in (ROOT / it).read_text()]
     assert marked == []
+
+
+@pytest.mark.parametrize(
+    ("target", "checks"),
+    [
+        ("test", ["ruff", "mypy", "lint-imports", "tests/integration", "--seeds"]),
+        ("test-rest", ["--fail-under=100", "sphinx-build", "--seeds"]),
+    ],
+)
+def test_tier_runs_its_other_checks(target, checks):
+    text = " ".join(word for words, _ in commands_of(target) for word in words)
+    assert [check for check in checks if check not in text] == []
 
 
 def test_each_long_test_has_a_target():

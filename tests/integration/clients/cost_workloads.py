@@ -168,6 +168,7 @@ async def queue_producers(caller):
     await queue.put("job")
     await queue.size()
     await queue.discard(recipes.Item("name", "", 1))
+    await queue.requeue(recipes.Item("name", "", 1))
 
 
 @workload
@@ -247,6 +248,8 @@ async def live_directories(caller):
     async with recipes.ServiceRegistry(caller.client, PATH).instances("web"):
         config = recipes.ConfigWatcher(caller.client, PATH)
         await config.start()
+        # Without a wait, a few callers would finish before their watches were sent.
+        await caller.client.put("elsewhere", "")
         config.close()
 
 

@@ -99,6 +99,16 @@ def discard_item(client, call):
     return partial(queue.discard, item)
 
 
+def requeue_item(client, call):
+    queue = client.queue("queue", attempts_max=1)
+    call(queue.put, "failing")
+    call(call(queue.take).release)
+    call(queue.put, "next")
+    call(call(queue.take).done)
+    (item,) = call(queue.failed)
+    return partial(queue.requeue, item)
+
+
 def finish_delivery(client, call):
     topic = client.topic("topic")
     subscription = call(topic.durable, "reader")
@@ -123,6 +133,7 @@ WRITES = {
     ),
     "Queue.discard": discard_item,
     "Queue.put": lambda client, _: partial(client.queue("queue").put, "item"),
+    "Queue.requeue": requeue_item,
     "Topic.forget": lambda client, _: partial(client.topic("topic").forget, "reader"),
     "Topic.publish": lambda client, _: partial(
         client.topic("topic").publish, "message"
@@ -148,7 +159,7 @@ EXEMPT = {
         Held.acquire Queue.take ServiceRegistry.register
     """,
     "releases something that otherwise expires": """
-        Client.close Held.release Lease.release Registration.stop
+        Claim.release Client.close Held.release Lease.release Registration.stop
     """,
     "at most creates the position that a repeated call would use": "Topic.durable",
     "has no timeout; tests/unit/client/recipes/test_queue.py covers it": "Claim.done",

@@ -47,6 +47,7 @@ SCRIPT = """
     tls import keys.json --prefix /copy/
     apply settings.yml /settings/ --format yaml
     tls render template - --prefix /app/
+    exec --prefix /app/ --env-prefix APP_ -- true
     lease grant 60
     lease list
     lease timetolive 1

@@ -1,9 +1,7 @@
 """Runs every command in the user documentation, and checks its output."""
 
 import re
-import shlex
 import signal
-import subprocess
 from pathlib import Path
 
 import attrs
@@ -136,19 +134,6 @@ def test_every_documented_command_is_run_by_a_test(document):
 @pytest.mark.parametrize("document", [page for page in PAGES if "/tutorials/" in page])
 def test_every_code_block_in_a_tutorial_is_run_by_a_test(document):
     assert unused_code_blocks(document) == []
-
-
-def test_make_test_target_runs_linters_type_checks_and_all_test_suites():
-    def plan(*targets):
-        # Even a dry run of native would wait for the lock of a build in progress.
-        command = ["make", "--dry-run", "--assume-old=native", *targets]
-        return subprocess.check_output(command, cwd=ROOT, text=True)
-
-    checks = shlex.split(re.search(r"checks.py .* --jobs=\d+ (.*)", plan("test"))[1])
-    commands = "".join(plan(*check.split()) for check in checks)
-    for stage in ("ruff", "mypy", "lint-imports", "tests/integration", "simulator"):
-        assert stage in commands
-    assert "--fail-under=100" in plan("all-stages", "ALL=yes")
 
 
 @pytest.mark.parametrize("document", FOLLOWED)

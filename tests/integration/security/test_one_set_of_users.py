@@ -14,20 +14,17 @@ SERVICES = ("web", "billing", "mail")
 
 
 def commands_of_the_manual() -> list[list[str]]:
-    """Return kvctl's arguments in the example with certificates, unrolling its loop."""
+    """Return kvctl's arguments in the example with certificates."""
     blocks = (named_block(PAGE, f"create-{what}") for what in ("certificates", "users"))
     text = "\n".join(line.command for block in blocks for line in block.lines)
-    assert f"for service in {' '.join(SERVICES)}; do" in text
-    return [
-        shlex.split(line.replace("$service", service))
-        for line in re.findall(r"kvctl ([^;\n]*)", text.replace("\\\n", ""))
-        for service in (SERVICES if "$service" in line else [""])
-    ]
+    lines = re.findall(r"kvctl (.*)", text.replace("\\\n", ""))
+    return [shlex.split(line) for line in lines]
 
 
-def test_sixteen_commands_confine_three_services_in_both_apis(tmp_path):
+def test_one_file_confines_three_services_in_both_apis(tmp_path, monkeypatch):
     certificates, *accounts = commands_of_the_manual()
-    assert 1 + len(accounts) <= 16
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "accounts.yml").write_text(named_block(PAGE, "accounts").text)
     files = CertificateDirectory(tmp_path / "certificates")
     files.make(*(f"--client={name}" for name in SERVICES if name in certificates))
     (member,) = tls_cluster(tmp_path, files, 1)
