@@ -39,6 +39,7 @@ def test_short_fuzzing_run_finds_no_client_behavior_that_harms_the_server(tmp_pa
     assert "15 cases" in result.stdout
 
 
+@pytest.mark.exhaustive
 def test_attacks_that_the_fuzzer_found_earlier_no_longer_harm_the_server():
     result = fuzz("--replay", *sorted(FOUND.glob("*.json")))
     assert result.returncode == 0, result.stdout + result.stderr
@@ -59,6 +60,7 @@ def save_steps(path: Path, steps: list[dict]) -> Path:
     return path
 
 
+@pytest.mark.exhaustive
 def test_fuzzer_detects_each_deliberately_injected_bug(tmp_path):
     """``make fuzz-planted`` checks that the search finds such cases by itself."""
     read = [["request_range", 1, [["key", 1, text("a")]]]]
@@ -81,6 +83,7 @@ def test_fuzzer_detects_each_deliberately_injected_bug(tmp_path):
         assert re.search(f"(?m)^{limit}: .*{limit}", result.stdout), result.stdout
 
 
+@pytest.mark.exhaustive
 def test_leak_is_not_excused_by_the_data_that_a_case_stores(tmp_path):
     puts = calls("KV/Put", [["key", 1, text("e")], ["value", 1, text("", 10_000)]], 200)
     result = fuzz(
@@ -89,6 +92,7 @@ def test_leak_is_not_excused_by_the_data_that_a_case_stores(tmp_path):
     assert "puts: leaked\n" in result.stdout, result.stdout + result.stderr
 
 
+@pytest.mark.exhaustive
 def test_stored_data_does_not_count_as_leaked(tmp_path):
     """Two bytes of a deep v2 path create a whole directory."""
     unique = text("e") | {"unique": True}
@@ -102,6 +106,7 @@ def test_stored_data_does_not_count_as_leaked(tmp_path):
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+@pytest.mark.exhaustive
 def test_history_that_is_compacted_during_a_case_does_not_count_as_retained(tmp_path):
     """Each put stores a copy of a 1 MiB value, which counts against the quota."""
     copies = calls("KV/Put", [["key", 1, text("d")], ["ignore_value", 1, 1]], 80)
@@ -110,6 +115,7 @@ def test_history_that_is_compacted_during_a_case_does_not_count_as_retained(tmp_
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+@pytest.mark.exhaustive
 def test_keys_that_expire_during_a_case_do_not_count_as_retained(tmp_path):
     key = text("e", 1 << 15) | {"unique": True}
     v2 = {"api": "v2", "verb": "POST", "path": "", "query": {"ttl": 3}, "filler": "x"}
@@ -119,6 +125,7 @@ def test_keys_that_expire_during_a_case_do_not_count_as_retained(tmp_path):
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+@pytest.mark.exhaustive
 def test_overwritten_values_count_only_once_their_responses_have_stalled(tmp_path):
     v2 = {"api": "v2", "verb": "PUT", "path": "", "query": {}, "filler": "x"}
     puts = request_step("v2", key=text("e"), value=10**6, count=6, http2=True, **v2)

@@ -42,7 +42,9 @@ def output_of(*arguments):
     return done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("transport", ["plain", "mutual TLS"])
+@pytest.mark.parametrize(
+    "transport", [pytest.param("plain", marks=pytest.mark.exhaustive), "mutual TLS"]
+)
 @pytest.mark.parametrize("flavor", FLAVOR_NAMES)
 def test_loss_reaches_the_application(connections, flavor, transport):
     check_contract(output_of(CONTRACT, flavor, *connections[transport]))
@@ -52,6 +54,7 @@ def test_loss_reaches_the_application_of_an_embedded_member():
     check_contract(output_of(CONTRACT, "embedded"))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("flavor", FLAVOR_NAMES)
 def test_repeated_operations_accumulate_nothing(connections, flavor):
     assert output_of(PROGRAMS / "census.py", flavor, *connections["plain"]) == ""

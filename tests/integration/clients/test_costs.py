@@ -82,6 +82,7 @@ def growth(name, clients, callers=MANY):
     return {unit: many[unit] / few[unit] for unit in few}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("clients", [1, SEVERAL_CLIENTS])
 @pytest.mark.parametrize("name", [it for it in WORKLOADS if it not in EXCEPTIONS])
 def test_cost_of_a_call_stays_level_with_many_callers(name, clients):
@@ -89,6 +90,7 @@ def test_cost_of_a_call_stays_level_with_many_callers(name, clients):
     assert max(factors.values()) <= GROWTH_MAX, factors
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", sorted(EXCEPTIONS))
 def test_manual_lists_only_costs_that_do_grow(name):
     # These are slow with many callers, and fewer are enough to show the growth.

@@ -93,6 +93,7 @@ def members(tmp_path_factory):
         kill_all(servers)
 
 
+@pytest.mark.exhaustive
 def test_members_serve_and_recover_without_linux_apis(members, tmp_path, monkeypatch):
     imitate("macos", tmp_path, monkeypatch)
     with sync.Client([member.url for member in members]) as client:
@@ -119,6 +120,7 @@ def test_kvctl_checks_a_disk_without_linux_apis(members, tmp_path, monkeypatch):
     assert str(tmp_path) in done.stdout
 
 
+@pytest.mark.exhaustive
 def test_pytest_fixtures_work_without_linux_apis(tmp_path, monkeypatch):
     imitate("macos", tmp_path, monkeypatch)
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")

@@ -46,6 +46,7 @@ def command(directory, number):
     ]
 
 
+@pytest.mark.exhaustive
 def test_emptied_first_member_with_peer_tls_exits_and_is_not_restarted(lan, tmp_path):
     def start(number):
         log = tmp_path / f"log{number}"

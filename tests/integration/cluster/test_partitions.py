@@ -43,6 +43,7 @@ def term_seen_by(guide, number):
     return next(line for line in body.splitlines() if "X-Raft-Term" in line)
 
 
+@pytest.mark.exhaustive
 def test_configuration_from_the_clustering_docs_starts_a_working_cluster(guide):
     listed = guide.etcdctl("member", "list").stdout.splitlines()
     for number in HOSTS:

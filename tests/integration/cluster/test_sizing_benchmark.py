@@ -8,6 +8,7 @@ from tests.support.servers import Implementation, call_v3, cluster, kill_all
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.exhaustive
 def test_sizing_benchmark_restarts_a_follower_and_adds_a_member(tmp_path, monkeypatch):
     monkeypatch.setattr(large, "QUIET_SECONDS", 0.1)
     case = large.SizingCase(

@@ -114,6 +114,7 @@ class Command:
         return (self._directory / "imports").read_text().split()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("uses_tls", [False, True], ids=["plain", "tls"])
 def test_nothing_is_imported_during_work_an_outage_or_a_stop(tmp_path, uses_tls):
     files = CertificateDirectory(tmp_path / "tls")

@@ -109,9 +109,8 @@ def check_revisions(source, target):
             assert "compacted" in str(target.fetch("/v3/kv/range", "POST", read)[2])
 
 
-@pytest.mark.parametrize(
-    "release", [pytest.param("3.4", marks=pytest.mark.exhaustive), "3.5"]
-)
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("release", ["3.4", "3.5"])
 def test_move_between_etcd_and_kvd_works_under_writes_while_leaders_are_killed(
     etcdctl_installed, request, tmp_path, monkeypatch, release
 ):

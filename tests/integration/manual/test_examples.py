@@ -104,6 +104,7 @@ def http_get(port):
         return response.status, dict(response.getheaders())
 
 
+@pytest.mark.exhaustive
 def test_rate_limiter_example_shares_one_limit_across_three_instances(programs):
     ports = free_ports(9)
     names = ("one", "two", "three")
@@ -216,6 +217,7 @@ asyncio.run(start_and_stop())
     assert (done.stdout, done.stderr) == ("5\n5\n", "")
 
 
+@pytest.mark.exhaustive
 def test_pytest_fixture_example_passes_with_each_client_library(tmp_path):
     example = shutil.copy(EXAMPLES / "test_with_fixtures.py", tmp_path)
     done = run(
@@ -233,6 +235,7 @@ def tree(server, path):
         return {kv.name: kv.text for kv in client.range(prefix(f"{path}/"))}
 
 
+@pytest.mark.exhaustive
 def test_worker_pool_continues_when_its_leader_dies(programs, alone):
     names = ("w1", "w2", "w3")
     for name in names:

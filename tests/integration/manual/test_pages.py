@@ -167,6 +167,7 @@ def test_site_acts_as_each_of_its_users_at_a_remote_member(reader):
     reader.follow(steps("tests/integration/manual/site_users.rst"))
 
 
+@pytest.mark.exhaustive
 def test_migration_guide_works_with_etcd_3_5(reader, newer_etcd):
     needs_clients()
     reader.environment["PATH"] = f"{newer_etcd}:{reader.environment['PATH']}"

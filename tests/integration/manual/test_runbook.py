@@ -171,6 +171,7 @@ def go_back(operator, restored, survivor):
     put_on(operator, name, "/restored/2")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("kept", ["the side that went back", "the other side"])
 def test_either_side_of_a_cluster_that_went_back_can_be_kept(hosts, kept):
     one, two, three = hosts

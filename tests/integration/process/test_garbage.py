@@ -2,6 +2,8 @@
 
 import sys
 
+import pytest
+
 from tests.support.servers import Implementation, Server, single_member
 
 CYCLE_BYTES = 256 << 10
@@ -27,6 +29,7 @@ class LeakingServer(Server):
         return [sys.executable, "-P", "-c", PROGRAM, "--config-file", str(file)]
 
 
+@pytest.mark.exhaustive
 def test_memory_stays_level_with_a_new_cycle_on_a_request_path(tmp_path):
     plain = single_member(Implementation.KVD, tmp_path)
     member = LeakingServer(Implementation.KVD, plain.location, plain.options)

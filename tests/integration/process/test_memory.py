@@ -38,6 +38,7 @@ def write(server: Server, key: str, value: bytes, times: int) -> None:
     connection.close()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("letters", "mebibytes", "times"),
     [("\N{GRINNING FACE}", 9.9, 6), ("", 1, 150)],

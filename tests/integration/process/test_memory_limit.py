@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
+import pytest
 
 from kvd.config import Config
 from kvd.store.protobuf.messages import PutRequest
@@ -37,6 +38,7 @@ def overwrite(member, size):
         list(pool.map(lambda _: put(request, timeout=120), range(size // len(VALUE))))
 
 
+@pytest.mark.exhaustive
 def test_full_store_fits_the_limit_through_a_restart_and_a_snapshot_transfer(tmp_path):
     quota_bytes = Config(memory_limit_bytes=LIMIT_BYTES).storage_quota_bytes
     options = {"memory-limit-bytes": LIMIT_BYTES}

@@ -22,6 +22,7 @@ def lines(log_events):
     return [formatEvent(event) for event in log_events]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 def test_unreachable_cluster_is_logged_immediately_and_then_every_ten_minutes(
     log_events,

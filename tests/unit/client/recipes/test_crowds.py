@@ -156,6 +156,7 @@ def keep_polling(member, client, acquire, *, count, timeout):
     return outcomes
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "count"),

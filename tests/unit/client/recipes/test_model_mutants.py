@@ -178,6 +178,7 @@ def collect_abandoned_workers(logged_failures):
     logged_failures.clear()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("plant", "model", "pattern"), BUGS, ids=[row[0].__name__ for row in BUGS]
 )

@@ -188,6 +188,7 @@ def delay_writes(store, clock, seconds):
     store.__class__ = type("Delayed", (kind,), {"__slots__": (), **methods})
 
 
+@pytest.mark.exhaustive
 @apis
 @targets
 def test_migration_catches_up_even_if_the_source_is_faster_than_the_target(
