@@ -12,8 +12,9 @@ from tests.simulator.scenarios.leaving_helpers import (
     survives_faults_during_removal,
     survives_loss_after_removal,
 )
+from tests.support.sizes import random_runs
 
-SEEDS = 20
+SEEDS = random_runs(20)
 
 
 @pytest.mark.parametrize("members", [2, 3, 4, 5])

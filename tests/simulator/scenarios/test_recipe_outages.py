@@ -249,6 +249,7 @@ def run(cluster, seed, **retention):
     return publisher, awake, dozing
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", SEEDS)
 def test_topic_subscriber_is_told_that_it_missed_messages_that_expired_undelivered(
     seed,
@@ -263,6 +264,7 @@ def test_topic_subscriber_is_told_that_it_missed_messages_that_expired_undeliver
     assert any(listener.missed for listener in dozing), "this seed proves nothing"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", SEEDS)
 def test_topic_subscriber_is_told_that_it_missed_messages_dropped_by_the_size_limit(
     seed,
@@ -309,6 +311,7 @@ def test_topic_subscriber_on_a_lagging_member_learns_it_missed_expired_messages(
     listening.close()
 
 
+@pytest.mark.exhaustive
 def test_simulation_finds_topic_subscriber_that_never_reports_missed_messages(
     monkeypatch,
 ):

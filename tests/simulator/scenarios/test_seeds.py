@@ -99,6 +99,7 @@ def test_simulator_command_prints_the_trace_of_a_single_seed(capsys):
     assert "seed 3: all held" in out
 
 
+@pytest.mark.exhaustive
 def test_parallel_run_gives_the_same_reports_as_serial_run():
     seeds = range(50, 54)
     alone = {report.seed: report for report in run_seeds(seeds)}
