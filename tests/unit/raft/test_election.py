@@ -70,6 +70,18 @@ def test_term_and_vote_are_fsynced_before_the_vote_response():
     assert not take_vote_response(member).granted
 
 
+def test_vote_in_a_term_that_is_already_stored_survives_a_crash():
+    member = start_lone_member((1, 1))
+    member.step(vote_request(2, last=(1, 1), sender=2))
+    assert not take_vote_response(member).granted
+    member.step(vote_request(2, last=(1, 2), sender=3))
+    assert take_vote_response(member).granted
+    member.crash()
+    member.start()
+    member.step(vote_request(2, last=(1, 2), sender=2))
+    assert not take_vote_response(member).granted
+
+
 def test_term_and_vote_survive_a_restart_of_all_members():
     network = Network([1, 2, 3])
     term = network.until_leader().raft.term
