@@ -133,7 +133,11 @@ const Account = ({ me, editMode }) => html`
 /** The top bar. `me` and `status` are missing while they are unknown. */
 export function Header({ screens, current, root, me, status, editMode }) {
   const renderTab = (screen) => html`
-    <a href="#/${screen.name}" aria-current=${screen === current ? "page" : null}>
+    <a
+      key=${screen.name}
+      href="#/${screen.name}"
+      aria-current=${screen === current ? "page" : null}
+    >
       ${screen.title}
     </a>`;
   return html`
