@@ -17,6 +17,7 @@ from kvd.store.mvcc.permissions import (
 )
 from kvd.store.protobuf import messages as pb
 from tests.unit.store.mvcc.accounts_helpers import READ, WRITE, Guarded
+from tests.unit.store.mvcc.stamps_helpers import Stamped
 
 KEYS = [b"a", b"b", b"c", b"d"]
 RANGES = list(combinations([*KEYS, None], 2))
@@ -141,3 +142,47 @@ def test_request_may_use_exactly_the_allowed_number_of_range_lookups():
         if not checker.are_lease_keys_in_ranges(granted, lease_id)
     ]
     assert denied == [RANGE_LOOKUPS_MAX]
+
+
+@pytest.mark.parametrize(
+    ("caller", "first", "last", "is_permitted"),
+    [
+        ("anna", 3, 3, True),
+        ("bert", 3, 3, False),  # Anna wrote it.
+        ("nobody", 3, 3, False),
+        ("anna", 2, 2, False),  # Root wrote it.
+        ("anna", 3, 4, False),
+        ("anna", 4, 4, False),  # She may write its key, but not read it.
+        ("anna", 5, 5, False),  # It does not exist yet.
+    ],
+)
+def test_user_lists_a_whole_revision_only_if_it_is_their_own_and_readable(
+    caller, first, last, is_permitted
+):
+    member = Stamped()
+    member.enable()
+    member.add_role("team", (b"a", b"", READ), (b"a", b"c", WRITE))
+    member.add_user("anna", "team")
+    member.add_user("bert", "team")
+    for user, key in (("root", b"a"), ("anna", b"a"), ("anna", b"b")):
+        member.become(user)
+        member.put(key)
+    member.become(caller)
+    request = pb.ListChangesRequest(
+        key=b"\0", range_end=b"\0", min_revision=first, max_revision=last
+    )
+    assert (member.v3.check_permission(member.by, request) is None) == is_permitted
+
+
+def test_outdated_login_lists_no_revision_of_its_user():
+    member = Stamped()
+    member.enable()
+    member.add_role("team", (b"a", b"", READ), (b"a", b"c", WRITE))
+    member.add_user("anna", "team")
+    member.become("anna")
+    login = member.by
+    member.put(b"a")
+    member.become("root")
+    member.submit(user_delete=pb.AuthUserDeleteRequest(name="anna"))
+    request = pb.ListChangesRequest(key=b"a", min_revision=2, max_revision=2)
+    assert member.v3.check_permission(login, request) is not None
