@@ -123,7 +123,6 @@ def test_ttl_of_a_renewed_key_does_not_count_down_to_zero(visit, member, place):
         expect(shown.last).to_contain_text("9 hours")
 
 
-@pytest.mark.exhaustive
 def test_signing_in_as_a_v3_user_opens_the_list_of_v3_keys(visit, member):
     put_v3(member, {"greeting": "hello"})
     kvctl(member, "user add root:secret")
