@@ -1,9 +1,11 @@
 """
-Says what each place in a model accepts, and reads a stored text accordingly.
+Converts stored text to a type that the corresponding field of a model accepts.
 
-Keys do not record types, so the text ``8`` can be a number or a string. The rule is
-that a value is text, unless its field takes what the text spells. The fields come from
-the model's JSON Schema, which pydantic can make for every kind of model.
+Keys do not record types, so the text ``8`` can be a number or a string. A value remains
+a string unless it can be parsed as another type that its field accepts. For example,
+``8`` becomes a number for an ``int`` field, but remains a string for a ``str`` field.
+The accepted types come from the model's JSON Schema, which pydantic can generate for
+every kind of model.
 """
 
 # ruff: noqa: ANN401 -- this module handles arbitrary schemas and values

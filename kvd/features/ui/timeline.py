@@ -1,11 +1,13 @@
 """
-The cluster's past, as the web UI shows it. Every member holds a copy in memory.
+The cluster's history, as the web UI shows it. Every member holds a copy in memory.
 
-A timeline has *periods*, during which the cluster looked the same, and *notes* of what
-happened to one member, such as a snapshot. Only a member that was in contact with a
-quorum writes periods (``timeline_witness.py``), so none has to be weighed against
-another. One rule therefore merges the copies: a record is added where there is none,
-and is never overwritten. ::
+A timeline has two kinds of records. A *period* is a time span during which the cluster
+looked the same. A *note* is an event on one member, such as a snapshot.
+
+Only a member that was in contact with a quorum writes periods (see
+``timeline_witness.py``), so all periods are equally reliable. Merging two copies
+therefore needs only one rule. A peer's record is added where this copy has none, and an
+existing record is never overwritten. ::
 
     own copy     |-- A --|                 |-- C --|
     peer's copy      |-- A --|-- B --|-- C --|
@@ -53,8 +55,10 @@ class ClusterView(NamedTuple):
     """
     What a member that was in contact with a quorum saw.
 
-    :ivar unreachable: the IDs of the members that had run, and that it could not reach.
-    :ivar cut_links: the ordered pairs of members that could not reach each other.
+    :ivar unreachable: the IDs of the members that it could not reach, except those that
+        had never started.
+    :ivar cut_links: the pairs of IDs of members that had no connection in either
+        direction. Each pair appears once, with its IDs in the order of ``members``.
     :ivar is_full: whether the store had reached its quota.
     """
 

@@ -6,9 +6,11 @@ Copies the timeline between members, over the peer port.
     caller -- page-timeline: its new records, and the last serial number it has --> peer
            <-- the peer's new records, its clock and its connections ---------------
 
-The caller keeps all state, and converts times in both directions. The first request to
-a process of a peer only finds out its clock. A peer whose web UI is off, or whose
-release has no timeline, rejects every request.
+Each member gives its records ascending serial numbers, so a caller can request only
+those that it lacks. The caller tracks the progress of both sides, and converts times
+between the two clocks. Its first request to a peer, and the first after that peer has
+restarted, copies no records and only measures the peer's clock offset. A peer whose web
+UI is off, or whose release has no timeline, rejects every request.
 """
 
 import json
@@ -62,9 +64,11 @@ class TimelineExchange:
     Keeps this member's timeline and those of its peers equal.
 
     :param now: returns the time on the timeline's clock, in milliseconds.
-    :ivar connections: the connected peers of each member that responded last time.
+    :ivar connections: maps the ID of each member that responded in the last exchange to
+        the IDs of the members that it was connected to.
     :ivar called_at: the reactor time of the last request from the leader, or from a
-        member with a lower ID.
+        member with a lower ID. While such requests keep arriving, a follower starts no
+        exchanges of its own.
     """
 
     _log = ClassLogger()

@@ -35,9 +35,12 @@ _ADD_ELSE: Final = ", and so does an else in the loop over its instances"
 
 class BadKey(CommandError):
     """
-    A key or prefix cannot be read. The template may have made it of a value.
+    A template cannot read a key or a prefix.
 
-    :param form: the message, with ``{}`` for the key.
+    The template may have built the key from a stored value, which can be secret. The
+    key is kept apart from the message, so that it can be masked before it is printed.
+
+    :param form: the message, with ``{}`` in place of the key.
     """
 
     def __init__(self, form: str, key: str) -> None:
@@ -59,13 +62,17 @@ class Keys:
 
     :param prefixes: the prefixes that were read.
     :param allows_empty: True to accept a prefix without keys.
-    :param is_empty_object: looks for the placeholder of a prefix without keys. That
-        key lies outside the prefix, so it was not read with the others.
-    :ivar omitted: why a key is not in the result of a function, by the key.
-    :ivar services: the keys of the instances under each prefix that :meth:`instances`
-        was called with.
-    :ivar optional: those of the services that the template accepts without instances.
-    :ivar skipped: the keys of instances that :meth:`instances` must leave out.
+    :param is_empty_object: takes a prefix without keys, and returns whether it is
+        stored as an empty object. The placeholder key of such an object lies outside
+        the prefix, so it was not read with the other keys.
+    :ivar omitted: maps each key that a template function left out of its result to the
+        reason.
+    :ivar services: maps each prefix that was passed to :meth:`instances` to the keys of
+        its instances.
+    :ivar optional: the prefixes in ``services`` for which the template accepts an empty
+        list of instances.
+    :ivar skipped: the keys of instances that :meth:`instances` must leave out. The
+        caller sets this to find and exclude the instances that make the output invalid.
     """
 
     def __init__(
