@@ -10,7 +10,6 @@ import { callV3, watchV3 } from "./gateway.js";
 import { forbidden } from "./http.js";
 import { session, storeIndex } from "./session.js";
 
-const COMMAND_PREFIXES_MAX = 3;
 const PAGE_CHILDREN = 200;
 const PAGE_REQUESTS = 20;
 const SCAN_KEYS = 5000;
@@ -50,18 +49,6 @@ export function readableParts([start, end]) {
     ])
     .filter(([from, to]) => isBefore(from, to));
 }
-
-/**
- * Return the prefixes to show in commands for the keys with the prefix `below`. These
- * are the first few that the user may read in full, since kvctl does not clip a range.
- */
-export const commandPrefixes = (below) =>
-  readableParts(rangeOf({ below }))
-    // No key is empty, so a grant from "\0" starts at the first key.
-    .map(([start, end]) => [start === "\0" ? "" : start, end])
-    .filter(([start, end]) => end === prefixRange(start)[1])
-    .slice(0, COMMAND_PREFIXES_MAX)
-    .map(([start]) => textOf(start));
 
 /** Decode a KeyValue. Its `key` and its value, `binary`, are binary strings. */
 export const decodeKv = (kv) => ({

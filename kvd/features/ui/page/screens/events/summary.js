@@ -1,8 +1,8 @@
 // Summaries of the events: their rate, and the busiest directories.
 
+import { commandPrefixes } from "../../data/command-prefixes.js";
 import { stores } from "../../data/keys.js";
 import { storeIndex } from "../../data/session.js";
-import { commandPrefixes } from "../../data/v3.js";
 import { format, memberTime } from "../../lib/format.js";
 import { parentOf } from "../../lib/paths.js";
 import { html, useNow } from "../../lib/preact.js";

@@ -1,8 +1,8 @@
 // The sidebar with the metadata of the open key or directory.
 
+import { commandPrefixes } from "../../data/command-prefixes.js";
 import { leaseId } from "../../data/leases.js";
 import { hasLostQuorum, session } from "../../data/session.js";
-import { commandPrefixes } from "../../data/v3.js";
 import { capitalize, format } from "../../lib/format.js";
 import { CLIENT_URL, encodePath, INDEX_TERMS, withSlash } from "../../lib/paths.js";
 import { html } from "../../lib/preact.js";
