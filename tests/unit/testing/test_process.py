@@ -127,6 +127,7 @@ def test_clear_deletes_a_key_whose_lease_is_shared(member):
     assert "leases" not in call_v3(member, "lease/leases")
 
 
+@pytest.mark.exhaustive
 def test_closed_member_returns_on_its_own_port_or_not_at_all(member):
     address = member.host, member.port
     member.close()
