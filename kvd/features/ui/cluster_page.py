@@ -85,18 +85,13 @@ class ClusterPage:
         no earlier than the oldest record.
         """
         now = self._member.now_ms
-        end = min(query.int_param("to", now), now)
-        begin = min(query.int_param("from", end - HOUR_MS), end)
-        if length_ms := query.int_param("last", 0):
-            oldest = min(self._oldest_record_time(), end - RECENT_MS_MIN)
-            begin = max(end - length_ms, oldest)
+        begin, end = self._requested_range(query, now)
         window = choose_sample_window(begin, end, now=now)
         responses = await self._survey.poll_members(window)
         overview = self._build_overview(responses)
         if self._member.clock.seconds() - self._before[_TIME] >= BASELINE_AGE_SECONDS:
             self._before = self._member.clock.seconds(), responses
         health = overview.health_summary()
-        own = overview.reports[self._member.node.member_id]
         samples = {id_: item.samples for id_, item in responses.items() if item.samples}
         periods, notes = self._timeline.read()
         names = MemberNames(periods, overview.names)
@@ -135,20 +130,33 @@ class ClusterPage:
                 for item in reversed(events)
                 if begin <= item.time <= end
             ],
-            "cluster": {
-                "id": f"{self._member.node.cluster_id:x}",
-                "keys": self._keys.count(),
-                "index": self._member.v2.index
-                if self._member.config.enable_v2
-                else None,
-                "revision": self._member.v3.revision,
-                "size": own.int_metric("kvd_quota_live_bytes"),
-                "quota": own.int_metric("etcd_server_quota_backend_bytes"),
-                "version": version_string(),
-                "backup": _backup_status_json(overview),
-                "etcd_version": self._member.config.reported_etcd_version,
-            },
+            "cluster": self._facts_json(overview),
         }
+
+    def _facts_json(self, overview: ClusterOverview) -> dict[str, object]:
+        """Describe the cluster's identity, size, version and backup."""
+        member = self._member
+        own = overview.reports[member.node.member_id]
+        return {
+            "id": f"{member.node.cluster_id:x}",
+            "keys": self._keys.count(),
+            "index": member.v2.index if member.config.enable_v2 else None,
+            "revision": member.v3.revision,
+            "size": own.int_metric("kvd_quota_live_bytes"),
+            "quota": own.int_metric("etcd_server_quota_backend_bytes"),
+            "version": version_string(),
+            "backup": _backup_status_json(overview),
+            "etcd_version": member.config.reported_etcd_version,
+        }
+
+    def _requested_range(self, query: Query, now: int) -> tuple[int, int]:
+        """Return the first and the last millisecond of the range that a query names."""
+        end = min(query.int_param("to", now), now)
+        begin = min(query.int_param("from", end - HOUR_MS), end)
+        if length_ms := query.int_param("last", 0):
+            oldest = min(self._oldest_record_time(), end - RECENT_MS_MIN)
+            begin = max(end - length_ms, oldest)
+        return begin, end
 
     def _oldest_record_time(self) -> int:
         """Return when the timeline or the metrics of the oldest member start."""
