@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.sizes import sized
+
 pytestmark = pytest.mark.slow
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -124,7 +126,7 @@ def layout_problems(page):
 def test_manual_fits_the_window_and_shows_all_table_columns_on_a_desktop(
     browser, manual
 ):
-    files = sorted(manual.rglob("*.html"))
+    files = sorted(manual.rglob("*.html"))[:: sized(1, small=4)]
     problems = {}
     with browser.new_page(java_script_enabled=False) as page:
         for file in files:

@@ -1,9 +1,12 @@
 """Browser tests for navigation, shortcuts, accessibility and narrow screens."""
 
+from itertools import cycle, product
+
 import pytest
 from playwright.sync_api import expect
 
 from tests.browser.data import put, put_v3
+from tests.support.sizes import IS_SMALL
 from tests.support.ttls import LONG_TTL
 
 SCREENS = {
@@ -25,6 +28,10 @@ LINKS = {
     "#/leases": "Locks, semaphores and elections",
     "#/clients": "Heaviest clients",
 }
+SCHEMES = ("light", "dark")
+LINKS_WITH_SCHEMES = list(
+    zip(LINKS, cycle(SCHEMES)) if IS_SMALL else product(LINKS, SCHEMES)
+)
 
 
 @pytest.fixture(scope="module")
@@ -44,8 +51,7 @@ def test_root_url_redirects_the_browser_to_the_web_ui(visit, members):
     expect(page).to_have_title("Keys · orders, production · kvd")
 
 
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-@pytest.mark.parametrize("link", LINKS)
+@pytest.mark.parametrize(("link", "scheme"), LINKS_WITH_SCHEMES)
 def test_screens_have_no_axe_accessibility_violations(visit, members, link, scheme):
     opened = visit(members[0].url, link, color_scheme=scheme)
     expect(opened.page.locator("main")).to_contain_text(LINKS[link])
