@@ -69,7 +69,6 @@ def test_flag_spelling_is_understood(line, name, value, args):
         ("--timeout 2562048h ls", "is not a duration"),
         ("set /a b --swap-with-value", "requires an argument"),
         ("set /a two words", "unexpected extra argument"),
-        ("--api 3 put /a -5", "put -- before a value"),
         ("--api 3 watch a --", "Missing command"),
         ("get /a --endpoints x", "put --endpoints before the command"),
         ("--api 3 get /a --api 2", "put --api before the command"),
@@ -78,3 +77,20 @@ def test_flag_spelling_is_understood(line, name, value, args):
 def test_invalid_command_line_is_rejected(line, problem):
     with pytest.raises(CommandError, match=problem):
         parse_line(line)
+
+
+@pytest.mark.parametrize(
+    ("line", "takes_arguments"),
+    [
+        ("put /a -5", True),
+        ("put /a -Xy9", True),
+        ("register /s/1 host:80 python -m http.server", True),
+        ("member list -x", False),
+    ],
+)
+def test_unknown_option_suggests_two_dashes_if_it_can_be_an_argument(
+    line, takes_arguments
+):
+    with pytest.raises(CommandError, match="No such option") as raised:
+        parse_line(f"--api 3 {line}")
+    assert ("put -- before" in raised.value.hint) == takes_arguments

@@ -37,7 +37,8 @@ class ConnectCheck:
         except OSError as error:
             raise CommandError(
                 f"cannot connect to {self._host} port {self._port}: "
-                f"{error_text(error)}; ADDRESS must be where the program listens"
+                f"{error_text(error)}; the program is not ready, or does not listen "
+                "at ADDRESS"
             ) from None
 
     def close(self) -> None:
