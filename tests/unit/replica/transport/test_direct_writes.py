@@ -9,7 +9,11 @@ from twisted.internet.tcp import Client
 
 from kvd.net.tls.settings import TlsSettings
 from kvd.replica.history import HistoryCheck
-from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX, ConnectionPurpose
+from kvd.replica.transport.commands import (
+    PAYLOAD_BYTES_MAX,
+    BytesReceived,
+    ConnectionPurpose,
+)
 from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.message_stream import encode_batch_box
 from kvd.replica.transport.outbound_connection import UNSENT_BYTES, OutboundConnection
@@ -73,6 +77,14 @@ def test_message_is_written_without_waiting_for_the_reactor(
 ):
     connection.send_batch(b"hello")
     assert sockets[1].recv(1000) == encode_batch_box(b"hello")
+    assert reactor.writers == set()
+
+
+def test_command_is_written_without_waiting_for_the_reactor(
+    connection, reactor, sockets
+):
+    connection.send_one_way(BytesReceived, size=5)
+    assert BytesReceived.commandName in sockets[1].recv(1000)
     assert reactor.writers == set()
 
 
