@@ -21,7 +21,7 @@ from zope.interface import implementer
 
 from kvd.config import Config
 from kvd.frontend.client_port import ClientPort
-from kvd.net.listeners.poll_set import PollSet
+from kvd.net.listeners.poll_set import PolledSocket, PollSet
 from kvd.testing.clock import VirtualTime
 from kvd.testing.memory.host import Host, MemoryService
 from kvd.testing.memory.net import MemoryNetwork, MemoryReactor
@@ -146,6 +146,7 @@ class Socket:
         self._is_reading = self._is_paused = False
         self._producer = self.protocol = None
         self._peer = IPv4Address("TCP", address, 1)
+        self._polled = PolledSocket(member.poll_set, self, self)
         member.accepting.append(self)
 
     @property
@@ -188,15 +189,19 @@ class Socket:
         if self._producer is not None and not (self.is_closed or self._is_paused):
             self._producer.resumeProducing()
 
-    def read_now(self) -> bool:
-        data = bytes(self.incoming[: self.bufferSize])
-        del self.incoming[: self.bufferSize]
+    def recv(self, size: int) -> bytes:
+        if not self.is_readable:
+            raise BlockingIOError
+        data = bytes(self.incoming[:size])
+        del self.incoming[:size]
         self.received_bytes += len(data)
-        if data:
-            self.protocol.dataReceived(data)
-        elif self.is_hung_up:
-            self.abortConnection()
-        return len(data) == self.bufferSize
+        return data
+
+    def send(self, _data: bytes) -> int:
+        raise AssertionError("write() queues the output without the poll set")
+
+    def end_input(self, _is_lost: bool) -> None:
+        self.abortConnection()
 
     def write(self, data: bytes) -> None:
         if self.is_closed:
@@ -224,7 +229,7 @@ class Socket:
     def resumeProducing(self) -> None:
         if not (self._is_reading or self.is_closed):
             self._is_reading = True
-            self._member.poll_set.add_reader(self, self._descriptor)
+            self._member.poll_set.add_reader(self._polled, self._descriptor)
 
     def loseWriteConnection(self) -> None: ...
 

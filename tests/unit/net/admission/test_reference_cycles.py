@@ -59,17 +59,17 @@ def without_collections():
 
 @pytest.fixture
 def with_quick_aging(monkeypatch):
-    """Move whatever outlives a read or a reactor iteration to the oldest generation."""
+    """Age all objects before each read is handled, and after each iteration."""
 
     def then_collect(method):
-        def call(self):
-            result = method(self)
+        def call(*arguments):
+            result = method(*arguments)
             gc.collect(1)
             return result
 
         return call
 
-    monkeypatch.setattr(Socket, "read_now", then_collect(Socket.read_now))
+    monkeypatch.setattr(Socket, "recv", then_collect(Socket.recv))
     monkeypatch.setattr(Member, "iterate", then_collect(Member.iterate))
     gc.freeze()  # Hide the garbage of other tests, and keep the full collection short.
 
