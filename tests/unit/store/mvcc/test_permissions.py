@@ -113,6 +113,7 @@ def test_watch_from_the_empty_key_needs_permission_from_the_first_key(
         (pb.RangeRequest(key=b"a/", range_end=b"a0"), 'the prefix "a/"'),
         (pb.RangeRequest(key=b"a", range_end=b"c"), 'the keys from "a" up to "c"'),
         (pb.RangeRequest(key=b"a", range_end=b"\0"), 'all keys from "a"'),
+        (pb.RangeRequest(key=b"\0", range_end=b"\0"), "all keys"),
         (pb.RangeRequest(key=b'\xff\n"'), r'the key "\\xff\n\""'),
         (pb.RangeRequest(key=b"k" * 300), f'the key "{"k" * 256}"...'),
         (pb.DefragmentRequest(), "the root role"),
