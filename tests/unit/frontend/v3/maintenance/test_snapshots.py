@@ -234,6 +234,7 @@ def test_canceled_snapshot_sends_nothing_more(harness, responses):
     assert (len(outlet.responses), outlet.ends) == (sent, [])
 
 
+@pytest.mark.source_only("patches compiled code")
 def test_internal_error_ends_the_snapshot_call(harness, monkeypatch, logged_failures):
     put(harness, b"a")
     for method in ("compute_layout", "pages"):
