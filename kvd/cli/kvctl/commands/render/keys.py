@@ -116,6 +116,7 @@ class Keys:
             return Text(stored_text(stored), key)
         if fallback is _REQUIRED:
             error = BadKey("the key {} does not exist", key)
+            # Jinja only calls exc, although its annotation demands a class.
             return Missing(key, exc=lambda _: error)  # type: ignore[arg-type]
         return fallback
 
