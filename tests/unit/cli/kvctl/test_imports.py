@@ -62,6 +62,20 @@ def test_v3_export_avoids_the_client_library():
 
 
 @pytest.mark.slow
+def test_format_of_instances_loads_without_the_client_library():
+    program = """
+from kvd.base.process.lazy_imports import use_lazy_imports
+use_lazy_imports()
+import sys
+from kvd.cli.kvctl.commands.v3 import drain
+assert drain.parse_instance("web-1", b"host:80") and drain.DrainMarker("repair")
+print(*sys.modules)
+"""
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert "attr" in loaded
+    assert "twisted" not in loaded
+
+
 def test_only_render_imports_jinja2():
     words = ["--endpoints", "unix:///none", "apply", "/none", "/a/"]
     loaded = subprocess.check_output([sys.executable, "-c", PROGRAM, *words], text=True)

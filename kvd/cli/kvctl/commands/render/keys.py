@@ -26,7 +26,7 @@ from kvd.cli.kvctl.commands.render.stored import (
     mark,
 )
 from kvd.cli.kvctl.errors import CommandError
-lazy from kvd.client.recipes.registry import DrainMarker, parse_instance
+lazy from kvd.client.recipes.instance import DrainMarker, parse_instance
 
 _REQUIRED: Final = sentinel("_REQUIRED")
 _ESCAPED: Final = ESCAPED_SLASH.encode()
