@@ -89,5 +89,6 @@ ROWS = [
         Setup.SOURCE,
         items=1000,
         peer_server=Implementation.KVD,
+        goal=4,
     ),
 ]
