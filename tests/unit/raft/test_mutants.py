@@ -757,6 +757,7 @@ STORMY = [
 ]
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize("plant", STORMY, ids=lambda plant: plant.__name__)
 @pytest.mark.slow
 def test_randomized_test_finds_an_injected_bug(plant, monkeypatch):
@@ -766,6 +767,7 @@ def test_randomized_test_finds_an_injected_bug(plant, monkeypatch):
             storm(seed)
 
 
+@pytest.mark.source_only("patches compiled code")
 @pytest.mark.parametrize(
     "plant",
     [

@@ -337,6 +337,7 @@ class NondeterministicApplier(Applier):
         return outcome
 
 
+@pytest.mark.source_only("plants a bug in a subclass of a compiled class")
 @pytest.mark.slow
 def test_replaying_the_same_raft_entries_produces_the_same_state(make_machines):
     replay_is_deterministic(make_machines, Applier)

@@ -487,6 +487,7 @@ def same_log_same_users(requests: list[AuthRequest], make) -> None:
     assert state_of(first) == state_of(second)
 
 
+@pytest.mark.source_only("plants a bug in a subclass of a compiled class")
 @pytest.mark.slow
 def test_applying_user_and_role_changes_is_deterministic():
     """Apply is deterministic."""

@@ -254,6 +254,7 @@ class UsesDatetime(V2):
         return super().apply(index=index, time_ns=time_ns, body=body)
 
 
+@pytest.mark.source_only("plants a bug in a subclass of a compiled class")
 @pytest.mark.slow
 def test_extreme_inputs_never_crash_the_state_machine(make_subject):
     survives_poison(make_subject, V2)
