@@ -100,6 +100,7 @@ def test_restarted_member_shows_its_earlier_downtime_as_recorded_by_its_peers(
 
 @pytest.mark.exhaustive
 def test_member_started_without_a_quorum_shows_the_cluster_status(visit, members):
+    put(members[0], "/written", "1")
     kill_all(members)
     start_without_health(members[0])
     opened = visit(members[0].url, "#/cluster")

@@ -97,11 +97,14 @@ def test_plain_key_below_a_lock_is_neither_holder_nor_waiter(visit, member):
 
 @pytest.mark.exhaustive
 def test_leases_screen_and_edit_switch_fit_a_phone(visit, member):
+    write(member, "POST", "/v3/lease/grant", json.dumps({"ID": 0xC3, "TTL": LONG_TTL}))
+    kvctl(member, "put /locks/phone/c3 host-3 --lease c3")
     page = visit(member.url, "#/leases", viewport={"width": 390, "height": 740}).page
     for name in "Locks", "Leases":
         table = page.get_by_role("region", name=name)
-        expect(table).to_contain_text("a2")
+        expect(table).to_contain_text("c3")
         assert table.evaluate("(it) => it.scrollWidth <= it.clientWidth")
+    kvctl(member, "lease revoke c3")
     switch = page.get_by_role("button", name="Read-only").bounding_box()
     assert switch["y"] < page.locator(".find").bounding_box()["y"] + 10
 
